@@ -249,10 +249,8 @@ _HOMES: Final = {
 
 
 def __getattr__(name: str) -> Any:
-    from importlib import import_module  # not needed by the process that issues certificates, which must start fast
-
     for module, names in _HOMES.items():
         if name in names.split():
-            found = globals()[name] = getattr(import_module(module), name)
+            found = globals()[name] = getattr(former_names.load(module), name)
             return found
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

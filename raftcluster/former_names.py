@@ -43,18 +43,23 @@ class _StandIn(ModuleType):
         # Debuggers, test runners and `inspect` look for names such as __file__ in every module of a process.
         if name.startswith("__") and name != "__all__":
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
-        module = self._module()
+        module = load(self._current)
         if name == "__all__":  # without it `from ... import *` would read the stand-in's own names
             return getattr(module, name, None) or [each for each in dir(module) if not each.startswith("_")]
         return getattr(module, name)
 
     def __dir__(self) -> list[str]:
-        return dir(self._module())
+        return dir(load(self._current))
 
-    def _module(self) -> ModuleType:
-        from importlib import import_module  # not needed by the process that issues certificates, which must start fast
 
-        return import_module(self._current)
+def load(module: str) -> ModuleType:
+    """Import a module on behalf of a `__getattr__`, where Python would take an `AttributeError` for a missing name and drop it."""
+    from importlib import import_module  # not needed by the process that issues certificates, which must start fast
+
+    try:
+        return import_module(module)
+    except AttributeError as error:
+        raise ImportError(f"{module} cannot be imported: {error}", name=module) from error
 
 
 def register(names: Mapping[str, str] = FORMER) -> None:

@@ -81,7 +81,7 @@ OWNERS = {
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",
 }
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
-BY_NAME = ("raftcluster", "raftcluster.former_names")
+BY_NAME = ("raftcluster.former_names",)
 """Modules that import others by names in a table."""
 UNPICKLERS = ("pickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle")
 ENGINE_PRIVATE = "_SyncObj" + "__"

@@ -30,6 +30,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.transport import certificates
+from raftcluster.transport.memory_file import memory_file
 from raftcluster.transport.ports import Identity, SubjectId
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import Socket
@@ -305,17 +306,13 @@ def _context(
 
 def _load(context: ssl.SSLContext, identity: Identity) -> None:
     """Load certificate and key from anonymous memory: `ssl` reads them from files only, and the key must not be written again."""
-    descriptor = os.memfd_create("raftcluster-identity", os.MFD_CLOEXEC)
     try:
-        os.fchmod(descriptor, 0o600)
-        os.write(descriptor, identity.certificate + b"\n" + identity.key)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+        with memory_file("raftcluster-identity", identity.certificate + b"\n" + identity.key) as descriptor:
+            context.load_cert_chain(f"/proc/self/fd/{descriptor}")
     except ssl.SSLError as error:
         raise Rejected(
             f"certificate or key of {identity} cannot be used: {error.reason}", subject=identity.node_id
         ) from error
-    finally:
-        os.close(descriptor)
 
 
 def _refused(error: ssl.SSLError) -> Refused:

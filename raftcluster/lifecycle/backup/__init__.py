@@ -11,7 +11,9 @@ The names are imported on first use, because clients of a running node need `sav
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
+
+from raftcluster.former_names import load
 
 if TYPE_CHECKING:
     from raftcluster.lifecycle.backup.file import Summary, save, verify
@@ -20,17 +22,16 @@ if TYPE_CHECKING:
 
 __all__ = ["Preview", "Recovered", "Restored", "Summary", "Survivor", "preview", "recover", "save", "verify"]
 
+_HOMES: Final = {
+    "file": "Summary save verify",
+    "recovery": "Preview Recovered Survivor preview recover",
+    "restore": "Restored",
+}
+
 
 def __getattr__(name: str) -> Any:
-    home: Any
-    match name:
-        case "Summary" | "save" | "verify":
-            from raftcluster.lifecycle.backup import file as home
-        case "Preview" | "Recovered" | "Survivor" | "preview" | "recover":
-            from raftcluster.lifecycle.backup import recovery as home
-        case "Restored":
-            from raftcluster.lifecycle.backup import restore as home
-        case _:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found = globals()[name] = getattr(home, name)
-    return found
+    for module, names in _HOMES.items():
+        if name in names.split():
+            found = globals()[name] = getattr(load(f"{__name__}.{module}"), name)
+            return found
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -11,7 +11,6 @@ of RFC 5424, 6.3.
 from __future__ import annotations
 
 import errno
-import fcntl
 import logging
 import os
 import shutil
@@ -24,6 +23,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftcluster.records.events.catalogue import SEVERITIES, Event, Field
+from raftcluster.transport.memory_file import memory_file
 
 log = logging.getLogger("raftcluster.events")
 
@@ -37,7 +37,6 @@ FACILITY: Final = 3
 ENTERPRISE: Final = "raftcluster@32473"
 """SD-ID; RFC 5612 reserves 32473 for examples, and the project has no number of its own."""
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-_SEALS: Final = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,24 +97,14 @@ class SystemLog:
                 except OSError as error:
                     if not is_large_allowed or error.errno not in (errno.EMSGSIZE, errno.ENOBUFS):
                         raise
-                    _send_as_file(sender, data)
+                    # The journal takes data that is too large for a datagram as a sealed file.
+                    with memory_file("raftcluster-event", data) as descriptor:
+                        socket.send_fds(sender, [b""], [descriptor], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
         except OSError as error:
             if not self.is_retried and not isinstance(error, FileNotFoundError | ConnectionRefusedError):
                 log.info("%s took no event: %s", path, error)
             return False
         return True
-
-
-def _send_as_file(sender: socket.socket, data: bytes) -> None:
-    """Send a sealed file in memory, the journal's way for data that is too large for a datagram."""
-    descriptor = os.memfd_create("raftcluster-event", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    try:
-        with os.fdopen(descriptor, "wb", closefd=False) as file:
-            file.write(data)
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, _SEALS)
-        socket.send_fds(sender, [b""], [descriptor], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-    finally:
-        os.close(descriptor)
 
 
 def journal_datagram(event: Event, facility: int = FACILITY, suffix: str = "") -> bytes:
