@@ -154,7 +154,7 @@ VOTERS: Final = 9
 NAME_BYTES: Final = 253  # a DNS name
 
 # --- greylisting and Postfix
-ADDRESS_BYTES: Final = 6_144  # sender or recipient as a policy client may send it; a longer one is rejected
+ADDRESS_BYTES: Final = 6_144  # of a sender or recipient in a record; a longer one is shortened
 POLICY_LINE_BYTES: Final = 8_192  # one attribute of a policy request
 POLICY_ATTRIBUTES: Final = 100
 POLICY_UNSENT_BYTES: Final = 65_536  # answers that a client has not read; then its requests wait

@@ -282,14 +282,14 @@ def test_malformed_requests_are_logged_and_disconnected(
 FIRST = "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
 PASSED = "DUNNO"  # it never will be decided: deferring it would defer it for ever
 HOSTILE: dict[str, tuple[bytes, bytes, bytes, str]] = {
-    "any byte but the line's end in the sender": (b"192.0.2.1", bytes({*range(256)} - {10}), b"b@c", PASSED),
+    "any byte but the line's end in the sender": (b"192.0.2.1", bytes({*range(256)} - {10}), b"b@c", FIRST),
     "every byte above ASCII": (b"192.0.2.1", bytes(range(128, 256)) + b"@c", bytes(range(128, 256)) + b"@c", FIRST),
-    "a NUL in the sender": (b"192.0.2.1", b"a\0b@c", b"b@c", PASSED),
-    "a NUL in the recipient": (b"192.0.2.1", b"a@c", b"b\0@c", PASSED),
-    "a carriage return": (b"192.0.2.1", b"a@c", b"b\r@c", PASSED),
+    "a NUL in the sender": (b"192.0.2.1", b"a\0b@c", b"b@c", FIRST),
+    "a NUL in the recipient": (b"192.0.2.1", b"a@c", b"b\0@c", FIRST),
+    "a carriage return": (b"192.0.2.1", b"a@c", b"b\r@c", FIRST),
     "invalid UTF-8": (b"192.0.2.1", b"\xff\xfe\xc3@c", b"\xed\xa0\x80@c", FIRST),
     "overlong UTF-8": (b"192.0.2.1", b"\xc0\xaf@c", b"b@c", FIRST),
-    "a local part that is longer than any": (b"192.0.2.1", b"a" * 6_200 + b"@c", b"b@c", PASSED),
+    "a local part that is longer than any": (b"192.0.2.1", b"a" * 6_200 + b"@c", b"b@c", FIRST),
     "the longest there is": (b"192.0.2.1", b"a" * 6_142 + b"@c", b"b@c", FIRST),
     "a local part of 10 kB": (b"192.0.2.1", b"a" * 10_240 + b"@c", b"b@c", ""),
     "a recipient of 10 kB": (b"192.0.2.1", b"a@c", b"b" * 10_240 + b"@c", ""),

@@ -162,7 +162,7 @@ def test_a_check_returns_the_nodes_verdict(node: LocalNode, worker: Worker) -> N
     again = worker.greylist.check(**MAIL, instance="1")
     assert first.reason == again.reason == "waited" and first.header
     assert worker.greylist.stats()["records"] == 2
-    for wrong in ({"client": "no address"}, {"sender": b"x" * 10_000}):
+    for wrong in ({"client": "no address"}, {"recipient": ""}):
         with pytest.raises(Rejected):
             worker.greylist.check(**{**MAIL, **wrong})
 

@@ -89,9 +89,7 @@ def test_only_a_null_senders_life_is_not_extended(
 
 
 @WAYS
-@pytest.mark.parametrize(
-    "wrong", [{"client": "unknown"}, {"sender": "a\0@example.net"}, {"recipient": ""}, {"recipient": "x" * 10_240}]
-)
+@pytest.mark.parametrize("wrong", [{"client": "unknown"}, {"recipient": ""}])
 def test_invalid_addresses_are_rejected_before_anything_is_submitted(
     host: LocalHost, greylist: Greylist, how: str, wrong: dict[str, str]
 ) -> None:

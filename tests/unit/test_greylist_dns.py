@@ -281,6 +281,15 @@ def test_spf_takes_addresses_in_every_form(server: NameServer, greylist: Greylis
     assert greylist.check(**MAIL | mail, deadline=60).reason == "spf"
 
 
+@pytest.mark.parametrize("part", ["sender", "recipient"])
+@pytest.mark.parametrize("local", ["a\x01b", "box+\x7f", "\udcff", "\ud800", "\x01" * 2_000, "a" * 7_000], ids=range(6))
+def test_odd_addresses_are_greylisted_like_others(host: LocalHost, ask: Ask, part: str, local: str) -> None:
+    mail = {part: f"{local}@shop.example"}
+    assert ask(**mail) == "new"
+    host.now += DELAY
+    assert ask(**mail) == "waited"
+
+
 def test_a_greylist_entry_and_skip_spf_go_before_spf(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 -all")
     greylist.configure({"spf": "exempt"})

@@ -113,14 +113,17 @@ def test_a_client_that_is_no_address_is_rejected(client: str) -> None:
         "a\n@example.org",
         b"\x7f@example.org",
         "x" * 10_240 + "@example.org",
+        "\x01" * 2_000 + "@example.org",
         "\ud800@x",
     ],
 )
-def test_hostile_addresses_are_rejected(address: str | bytes) -> None:
-    with pytest.raises(Rejected):
-        normal_sender(address)
-    with pytest.raises(Rejected):
-        normal_recipient(address)
+def test_hostile_addresses_have_a_printable_normal_form(address: str | bytes) -> None:
+    for normalise in (normal_sender, normal_recipient):
+        normal = normalise(address)
+        assert normal.decode().isprintable()
+        assert len(normal) <= limits.ADDRESS_BYTES
+        assert normal.endswith((b"@example.org", b"@x"))
+        assert normalise(normal) == normal
 
 
 def test_an_empty_recipient_is_rejected() -> None:
@@ -131,8 +134,11 @@ def test_an_empty_recipient_is_rejected() -> None:
 def test_the_longest_address_is_taken() -> None:
     longest = b"x" * limits.ADDRESS_BYTES
     assert normal_sender(longest) == longest
-    with pytest.raises(Rejected):
-        normal_sender(longest + b"x")
+
+
+def test_addresses_that_are_too_long_stay_apart() -> None:
+    half = b"x" * limits.ADDRESS_BYTES
+    assert normal_sender(half + b"a" + half) == normal_sender(half + b"A" + half) != normal_sender(half + b"b" + half)
 
 
 ADDRESSES = st.one_of(
@@ -167,12 +173,9 @@ ADDRESSES = st.one_of(
 
 
 @given(ADDRESSES)
-def test_any_bytes_have_one_normal_form_or_are_rejected(address: str | bytes) -> None:
-    for normalise in (normal_sender, normal_recipient):
-        try:
-            normal = normalise(address)
-        except Rejected:
-            continue
+def test_any_bytes_have_one_normal_form(address: str | bytes) -> None:
+    for normalise in (normal_sender, normal_recipient) if address else (normal_sender,):
+        normal = normalise(address)
         assert type(normal) is bytes
         assert normalise(normal) == normal
         raw = address.encode("utf-8", "surrogateescape") if isinstance(address, str) else address

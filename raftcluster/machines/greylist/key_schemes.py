@@ -20,6 +20,7 @@ from raftcluster.machines.greylist.rules import (
     normal_recipient,
     normal_sender,
     pack_triplet,
+    to_bytes,
 )
 
 SQLGREY_NONE: Final = b"-undef-"  # for the parts that a sender lacks
@@ -50,7 +51,7 @@ class KeyScheme(NamedTuple):
         """The keys of a mail: that of its sender, then that of a whole client or domain, if the scheme has one."""
         network = network_of(client, self.network4, self.network6)
         return _KEYS[self.name](
-            _Attempt(client, network, b"" if sender in ("<>", b"<>") else _raw(sender), _raw(recipient))
+            _Attempt(client, network, b"" if sender in ("<>", b"<>") else to_bytes(sender), to_bytes(recipient))
         )
 
 
@@ -152,10 +153,6 @@ def _rspamd_hash(envelope: bytes) -> bytes:
     """The first 100 bits of BLAKE2b in z-base-32, the lowest bits first."""
     bits = int.from_bytes(blake2b(envelope).digest(), "little")
     return bytes(_ZBASE32[bits >> at & 31] for at in range(0, 100, 5))
-
-
-def _raw(address: str | bytes) -> bytes:
-    return address if isinstance(address, bytes) else address.encode("utf-8", "surrogateescape")
 
 
 _KEYS: Final[dict[str, Callable[[_Attempt], list[bytes]]]] = {

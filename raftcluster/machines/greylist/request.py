@@ -21,7 +21,7 @@ from raftcluster.machines.greylist.settings import SettingsRevision, Waits
 
 
 class CheckRequest:
-    """A check as it is submitted. Raises `Rejected` for addresses that can never be checked.
+    """A check as it is submitted. Raises `Rejected` without a recipient, or for a client that is no IP address.
 
     With an SMTP instance the request id is derived from node, instance and recipient, so that a repetition is the same operation.
     An operation that was answered with newer settings is followed by another one, whose id is derived from its own. So a repetition

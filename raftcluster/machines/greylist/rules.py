@@ -17,6 +17,9 @@ seen                               normal form                      why
 
 Addresses are bytes, and only ASCII letters are folded, so that every node and every Python version makes the same key. In a
 recipient nothing but case changes. Normalising twice changes nothing.
+
+Every address has a normal form, because a client that could send one without would choose not to be greylisted. A control character
+is written as `\\x01`, and a hash stands for the middle of an address that is too long.
 """
 
 from __future__ import annotations
@@ -40,9 +43,10 @@ KEY_BYTES: Final = 16
 ANY_NETWORK: Final = b"*"
 """The network in the record of a correspondent."""
 _CLIENTS_KEPT: Final = 16_384  # Clients return, and parsing an address costs more than the rest of a check.
+_END_BYTES: Final = 256  # kept of each end of an address that is too long; a domain fits
 
 _HASH: Final = blake2b(digest_size=KEY_BYTES)  # A copy costs less than a new one.
-_CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
+CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _BATV: Final = re.compile(rb"^(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=.)")
 _SRS0: Final = re.compile(rb"^srs0[=+-][^=]+=[^=]+=([^=]+)=(.+)$")
 _SRS1: Final = re.compile(rb"^srs1[=+-][^=]+=([^=]+)=[=+-][^=]+=[^=]+=([^=]+)=(.+)$")
@@ -139,8 +143,8 @@ def network_of(client: str, prefix4: int, prefix6: int) -> bytes:
 
 @in_c
 def normal_sender(sender: str | bytes) -> bytes:
-    """The normal form of an envelope sender; empty for the null sender. Raises `Rejected`."""
-    address = _folded(sender, "sender")
+    """The normal form of an envelope sender; empty for the null sender."""
+    address = _folded(sender)
     if address in (b"", b"<>"):
         return b""
     local, at, domain = address.rpartition(b"@")
@@ -150,27 +154,32 @@ def normal_sender(sender: str | bytes) -> bytes:
 
 
 def normal_recipient(recipient: str | bytes) -> bytes:
-    """The normal form of an envelope recipient. Raises `Rejected`, also when it is empty."""
-    address = _folded(recipient, "recipient")
+    """The normal form of an envelope recipient. Raises `Rejected` when it is empty."""
+    address = _folded(recipient)
     if not address:
         raise Rejected("the recipient is empty", subject="recipient")
     local, at, domain = address.rpartition(b"@")
     return local + at + domain.rstrip(b".") if at else address
 
 
-def _folded(address: str | bytes, what: str) -> bytes:
-    plain = False
-    if isinstance(address, str):
-        plain = address.isascii() and address.isprintable()
-        try:
-            address = address.encode("utf-8", "surrogateescape")
-        except UnicodeEncodeError:
-            raise Rejected(f"the {what} is no text", subject=what) from None
-    if len(address) > ADDRESS_BYTES:
-        raise Rejected(f"the {what} has {len(address)} bytes, more than {ADDRESS_BYTES}", subject=what)
-    if not plain and _CONTROL.search(address):
-        raise Rejected(f"the {what} holds a control character", subject=what)
-    return address.lower()
+def to_bytes(address: str | bytes) -> bytes:
+    """The bytes that the client has sent. Text that stands for no bytes is escaped."""
+    if not isinstance(address, str):
+        return address
+    try:
+        return address.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        return address.encode("utf-8", "backslashreplace")
+
+
+def _folded(address: str | bytes) -> bytes:
+    if isinstance(address, str) and address.isascii() and address.isprintable():
+        folded = address.encode().lower()
+    else:
+        folded = CONTROL.sub(lambda found: b"\\x%02x" % ord(found[0]), to_bytes(address)).lower()
+    if len(folded) > ADDRESS_BYTES:
+        return folded[:_END_BYTES] + key_of(folded).hex().encode() + folded[-_END_BYTES:]
+    return folded
 
 
 def _normal_local(local: bytes) -> bytes:

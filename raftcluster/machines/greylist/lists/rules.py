@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 from raftcluster import limits
 from raftcluster.errors import Rejected
 from raftcluster.feature_gate import OPEN, FeatureGate
-from raftcluster.machines.greylist.rules import normal_recipient, normal_sender
+from raftcluster.machines.greylist.rules import CONTROL, normal_recipient, normal_sender
 
 ALLOW: Final = "allow"
 GREYLIST: Final = "greylist"
@@ -229,6 +229,8 @@ def _address(kind: str, pattern: str, normal: Callable[[str], bytes]) -> str:
     if not at or not local or local == "*":
         raise _wrong(kind, pattern, "is no address", f"for a whole domain there is {kind}-domain")
     found, address = _domain(kind, domain), normal(local + at + domain).decode()
+    if CONTROL.search((local + domain).encode()):
+        raise Rejected(f"the {kind} holds a control character", subject=kind)
     if not address.endswith(f"@{found}"):  # With a * or a space before the domain it would match nothing.
         raise _wrong(kind, pattern, "is no address", f"for a whole domain there is {kind}-domain")
     return address
