@@ -176,6 +176,7 @@ DNS_CACHE_SECONDS: Final = 3_600.0  # whatever the time to live: a corrected rec
 DNS_ABSENT_SECONDS: Final = 300.0  # for which a name is believed to have no record
 SPF_SECONDS: Final = 20.0  # of one evaluation (RFC 7208, 4.6.4)
 SPF_RECORD_BYTES: Final = 4 * KIB  # a longer record is ignored: each of its terms costs time
+SPF_MACROS: Final = 16  # a record with more is ignored: each may expand to a whole address
 
 # --- the greylist's lists
 LIST_FILES: Final = 100  # that are imported, and as many that are being uploaded

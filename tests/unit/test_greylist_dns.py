@@ -14,6 +14,7 @@ from typing import Any
 import dns.asyncresolver
 import dns.nameserver
 import pytest
+import spftrace.evaluator
 
 from raftcluster import limits
 from raftcluster.errors import Rejected, Unavailable
@@ -282,7 +283,9 @@ def test_spf_takes_addresses_in_every_form(server: NameServer, greylist: Greylis
 
 
 @pytest.mark.parametrize("part", ["sender", "recipient"])
-@pytest.mark.parametrize("local", ["a\x01b", "box+\x7f", "\udcff", "\ud800", "\x01" * 2_000, "a" * 7_000], ids=range(6))
+@pytest.mark.parametrize(
+    "local", ["a\x01b", "box+\x7f", "a\udcff", "\ud800", "\x01" * 2_000, "a" * 7_000], ids=range(6)
+)
 def test_odd_addresses_are_greylisted_like_others(host: LocalHost, ask: Ask, part: str, local: str) -> None:
     mail = {part: f"{local}@shop.example"}
     assert ask(**mail) == "new"
@@ -310,6 +313,49 @@ def test_an_allowed_sender_domain_lets_no_forgery_in(
     assert ask() == "new"
     assert "may be forged" in greylist.explain(**MAIL)["text"]
     assert ask(recipient="sales@example.org") == ask(sender="a@no-record.shop.example") == "allowed"
+
+
+LONG = "a." * 995 + "a"
+
+
+@pytest.mark.parametrize(
+    "terms", ["-all", "exists:%{l}.%{h}.spf.shop.example -all", "include:%{l}.%{h}.spf.shop.example -all"]
+)
+@pytest.mark.parametrize("odd", [LONG, "a" * 7_000, "a" * 64, "a..b", "a\x01", "\ud800"], ids=range(6))
+def test_a_forger_gains_nothing_by_an_odd_sender_or_helo(
+    server: NameServer, greylist: Greylist, terms: str, odd: str
+) -> None:
+    server.spf("shop.example", terms)
+    greylist.lists.add("allow", "sender-domain", "shop.example")
+    for mail in ({"sender": f"{odd}@shop.example"}, {"helo": odd}):
+        assert greylist.check(**MAIL | mail, deadline=60).reason == "new"
+
+
+def test_a_long_sender_keeps_the_benefit_of_spf(server: NameServer, greylist: Greylist) -> None:
+    greylist.configure({"spf": "exempt"})
+    server.spf("shop.example", "exists:%{l}.spf.shop.example ip4:192.0.2.7 -all")
+    assert reason(greylist, sender=f"{LONG}@shop.example") == "spf"
+
+
+@pytest.mark.parametrize("macro", ["%{l}", "%{S}", "%{h}"])
+@pytest.mark.parametrize("name", [LONG, LONG[:63], LONG[:253]], ids=len)
+def test_macros_expand_to_a_bounded_length(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, macro: str, name: str
+) -> None:
+    expand, lengths = spftrace.evaluator.expand, []
+
+    async def counted(*arguments: Any, **options: Any) -> str:
+        lengths.append(len(text := await expand(*arguments, **options)))
+        return text
+
+    monkeypatch.setattr(spftrace.evaluator, "expand", counted)
+    server.spf("many.example", f"a:{macro * 63} -all")
+    server.spf("text.example", "-all exp=many.example")
+    server.spf("most.example", f"a:{macro * limits.SPF_MACROS} -all")
+    for domain in ("many", "text", "most"):
+        assert greylist.check(**MAIL | {"sender": f"{name}@{domain}.example"}, helo=name, deadline=60).reason == "new"
+    assert len(lengths) == 2, "the name of the explanation, and the term within the limit"
+    assert max(lengths) <= limits.SPF_MACROS * limits.NAME_BYTES
 
 
 # --- suspicious clients
