@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
@@ -23,6 +24,8 @@ PACKER_BYTES = 128 * limits.KIB
 """A packer is not kept after a longer value, because its buffer never shrinks."""
 
 Value = Any  # None | bool | int | float | str | bytes | list | dict
+PLAIN = "use None, bool, int, float, str, bytes, lists, and dicts whose keys are no containers"
+"""The remedy for a value that cannot be packed, or not unpacked again."""
 
 _idle_packers: list[Any] = []
 """A new packer costs more than packing a small value. One that is in use is not here, so no two threads share it."""
@@ -66,6 +69,37 @@ def unpack(
         raise
     except (ValueError, TypeError, RecursionError, OverflowError, MemoryError, msgpack.UnpackException) as error:
         raise FrameError(f"malformed value: {_reason(error)}", subject="frame") from error
+
+
+def unpack_items(data: bytes, instead: Value) -> Value:
+    """`unpack` for an array of any size, with `instead` for each item that `pack` writes and `unpack` refuses: one with a container
+    as a key, an extension type, or the deepest nesting."""
+    with suppress(FrameError):
+        return unpack(data, limit_bytes=len(data))
+    reader = msgpack.Unpacker(max_buffer_size=max(1, len(data)))
+    reader.feed(data)
+    try:
+        count, items = min(reader.read_array_header(), len(data)), []
+        with suppress(msgpack.StackError):  # The end of such an item, and so the next one, cannot be found.
+            for _ in range(count):
+                begin = reader.tell()
+                reader.skip()
+                item = data[begin : reader.tell()]
+                items.append(unpack(item, limit_bytes=len(item)) if is_readable(b"\x91" + item) else instead)
+            if reader.tell() != len(data):
+                raise ValueError("extra data")
+    except (ValueError, msgpack.UnpackException) as error:
+        raise FrameError(f"malformed array: {_reason(error)}", subject="frame") from error
+    return items + [instead] * (count - len(items))
+
+
+def is_readable(packed: bytes) -> bool:
+    """True if `unpack` accepts what `pack` has written."""
+    try:
+        unpack(packed, limit_bytes=len(packed))
+    except FrameError:
+        return False
+    return True
 
 
 def unpack_rows(data: bytes, *, most: int) -> tuple[str, list[tuple[bytes, bytes]]]:

@@ -5,7 +5,8 @@
 2. `apply` changes its tables and nothing else. Effects on files, links or mail are the work of a reconciler, which compares the
    tables with reality afterwards.
 3. `apply` rejects a command by raising :class:`raftcluster.errors.Rejected`: its writes are undone, and the caller gets the
-   error. Any other `Exception` also undoes the writes and fails that command alone, on every node alike.
+   error. Any other exception also undoes the writes and fails that command alone, on every node alike. Only `MemoryError` and the
+   `StorageRefusal` of its tables stop the node: `apply` neither catches nor raises them.
 4. Work per call is bounded: scans take a `limit`.
 5. Keys have at most 511 bytes, values `limits.VALUE_BYTES`, and packed results `limits.RESULT_BYTES`, since every node keeps
    them. A command that exceeds a limit is rejected.

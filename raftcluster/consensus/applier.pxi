@@ -6,7 +6,7 @@ cdef Original APPLY_ENTRY = Original("Applier.apply")
 cdef class Applier:
     cdef public Overlay overlay
     cdef public Ring _ring
-    cdef public object stamp, _ring_tables
+    cdef public object stamp, _ring_tables, _index, _unreadable
     cdef public dict _machines
     cdef public list _removed
     cdef public Py_ssize_t _result_bytes
@@ -40,7 +40,7 @@ cdef class Applier:
     cdef tick(self, machine, tables):
         try:
             value = machine.tick(tables, self.stamp)
-        except Exception as error:
+        except BaseException as error:
             self._run(raise_again, (error,), tables, self.stamp)
         else:
             if value is None:
@@ -66,7 +66,7 @@ cpdef tuple Applier_apply(Applier self, entry):
     cdef set touched = set()
     cdef list results = []
     cdef dict new = {}
-    self._result_bytes, self.overlay._open = 0, True
+    self._index, self._result_bytes, self.overlay._open = entry[1], 0, True
     try:
         for packed in entry_operations(command):
             operation = decode_operation(packed)
@@ -84,6 +84,8 @@ cpdef tuple Applier_apply(Applier self, entry):
     for machine, tables in self._machines.values():
         self.tick(machine, tables)
     Ring_add(self._ring, entry[1], new, self._ring_tables)
+    if self._unreadable:
+        self._withhold_unreadable()
     self.overlay._undo.clear()
     self.overlay._open = False
     reach("entry.apply.after")

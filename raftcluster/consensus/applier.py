@@ -1,20 +1,21 @@
 """Execution of committed entries: operations on the machines' tables, and their results into the ring.
 
 Every node executes the same entries in the same order and gets the same tables, results and ring. Only an error of this
-host's disk or memory differs between nodes, so it is no result: it stops the node.
+host's tables or memory differs between nodes, so it is no result: it stops the node.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from raftcluster import failpoints, limits
-from raftcluster.codec import Value, pack
+from raftcluster.codec import Value, is_readable, pack
 from raftcluster.consensus import operations
 from raftcluster.consensus.operations import Operation, Result, Ring
-from raftcluster.errors import Rejected, StorageRefusal
+from raftcluster.errors import Rejected, StorageFailed, StorageRefusal
 from raftcluster.feature_gate import FeatureGate, GatedMachine
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.native import FieldsInC, in_c
@@ -41,6 +42,10 @@ class Applier(FieldsInC["Applier"]):
         self._ring = Ring(ring_operations)
         self._result_bytes = 0
         """Size of the results of the current entry."""
+        self._index = 0
+        """Of the current entry."""
+        self._unreadable: list[Result] = []
+        """Those of its results that can be packed, but not unpacked."""
         self._ring_tables = self.overlay.view(Ring.MACHINE, [Ring.TABLE])
         self._ring.load(self._ring_tables)
 
@@ -85,9 +90,9 @@ class Applier(FieldsInC["Applier"]):
     def apply(self, entry: Entry) -> tuple[list[tuple[bytes, list[Result]]], set[str]]:
         """Execute a committed entry. Returns the results by operation, and the machines that had a command in it.
 
-        Raises `StorageRefusal`, `OSError` or `MemoryError` to stop the node.
+        Raises `StorageRefusal` or `MemoryError` to stop the node.
         """
-        command, index, _ = entry
+        command, self._index, _ = entry
         stamp = operations.entry_stamp(command)
         touched: set[str] = set()
         results: list[tuple[bytes, list[Result]]] = []
@@ -113,10 +118,16 @@ class Applier(FieldsInC["Applier"]):
             self._run(_tick, [machine], tables, stamp)
         if self._removed:
             self._removed = [table for table in self._removed if self._purge(table)]
-        self._ring.add(index, new, self._ring_tables)
+        self._ring.add(self._index, new, self._ring_tables)
+        self._withhold_unreadable()
         self.overlay.commit()
         failpoints.reach("entry.apply.after")
         return results, touched
+
+    def _withhold_unreadable(self) -> None:
+        """Tell the callers what a retry would. Only after the ring has its row, which must equal that of released nodes."""
+        while self._unreadable:
+            self._unreadable.pop()[:] = [operations.UNREADABLE]
 
     def _purge(self, table: str) -> bool:
         """Delete the first rows of a removed machine's table. Returns False if it was empty."""
@@ -147,33 +158,47 @@ class Applier(FieldsInC["Applier"]):
         for subject in subjects:
             try:
                 value = work(subject, tables, stamp)
+                result = [operations.DONE, value]
                 if type(value) is bytes:
                     size = len(value)
                 elif value is None:
                     size = NOTHING_BYTES  # of each machine's `tick` after each entry
                 else:
-                    size = len(pack([[operations.DONE, value]]))  # What cannot be packed fails here, and is undone.
+                    packed = pack([result])  # What cannot be packed fails here, and is undone.
+                    size = len(packed)
+                    if size <= limits.RESULT_BYTES and not is_readable(packed):
+                        self._unreadable.append(result)
                 self._result_bytes += size
                 if size > limits.RESULT_BYTES or self._result_bytes > limits.ENTRY_RESULT_BYTES:
                     raise Rejected(f"an answer of {size} bytes", remedy=f"up to {limits.RESULT_BYTES} are kept")
-            except (StorageRefusal, OSError, MemoryError):
-                raise
-            except Exception as error:  # noqa: BLE001 - it is the call's result
+            except (StorageRefusal, MemoryError) as error:
+                raise self._stop(error, tables) from error
+            except BaseException as error:  # noqa: BLE001 - it is the call's result
                 self.overlay.rollback()
                 self.overlay.begin()
                 results.append(_failure(error))
             else:
                 keep()
-                results.append([operations.DONE, value])
+                results.append(result)
         return results
+
+    def _stop(self, error: StorageRefusal | MemoryError, tables: Tables) -> StorageFailed:
+        """The error that stops this node in a call of the machine that owns `tables`."""
+        name = next(name for name, (_, own) in self._machines.items() if own is tables)
+        reason, remedy = "out of memory", "free memory, or correct the state machine; then restart the node"
+        if isinstance(error, StorageRefusal):
+            reason, remedy = error.message, error.remedy or "check the disk, then restart the node"
+        text = f"the state machine {name!a} cannot apply log entry {self._index}: {reason}"
+        return StorageFailed(text, subject=name, remedy=remedy)
 
 
 def _tick(machine: StateMachine, tables: Tables, stamp: int) -> Value:
     return machine.tick(tables, stamp)
 
 
-def _failure(error: Exception) -> Result:
+def _failure(error: BaseException) -> Result:
     if isinstance(error, Rejected):
-        return operations.rejection(error)
+        with suppress(Exception):  # A subclass may lack the texts.
+            return operations.rejection(error)
     log.error("a state machine failed; the command is refused on every node alike", exc_info=error)
     return [operations.FAILED, type(error).__name__]

@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from raftcluster import limits
-from raftcluster.codec import Value, pack, unpack
+from raftcluster.codec import PLAIN, Value, pack, unpack, unpack_items
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.native import FieldsInC, in_c
@@ -32,14 +32,16 @@ TEXT_BYTES = (100, 1_200, 400, 800)
 DEPTH = 512
 """Greatest nesting of an operation."""
 
-_CONTAINER_TYPES = (list, tuple, dict)
+_CONTAINER_TYPES = (list, dict)
 _CONTAINERS = frozenset(_CONTAINER_TYPES)
 
 DONE, REJECTED, FAILED, UNKNOWN = 0, 1, 2, 3
 """First element of a result: the command succeeded; the machine rejected it; the machine failed; the results are no longer kept."""
+UNREADABLE = 4
+"""Never stored: callers get it for a DONE whose value is kept as it was packed, and cannot be unpacked."""
 
 Result = list[Any]
-"""[DONE, value] | [REJECTED, code, message, subject, remedy] | [FAILED, exception name] | [UNKNOWN]"""
+"""[DONE, value] | [REJECTED, code, message, subject, remedy] | [FAILED, exception name] | [UNKNOWN] | [UNREADABLE]"""
 
 
 class Operation(NamedTuple):
@@ -59,11 +61,12 @@ def encode_operation(operation: Operation) -> bytes:
     """Raises `Rejected` for a command that is not a plain value, or too large."""
     try:
         packed = pack(list(operation))
-        if len(packed) > DEPTH and _is_too_deep(list(operation)):
+        received = unpack(packed, limit_bytes=len(packed))  # What fails here, every node would skip without a result.
+        if len(packed) > DEPTH and _is_too_deep(received):
             raise ValueError(f"it nests deeper than {DEPTH}")
     except Exception as error:  # a caller's object may raise anything
         text = f"the command is no plain value: {error}".encode("utf-8", "backslashreplace").decode()
-        raise _refused("value", text, operation, "send plain values") from error
+        raise _refused("value", text, operation, PLAIN) from error
     if len(packed) > limits.OPERATION_BYTES:
         text = f"{len(packed)} bytes where at most {limits.OPERATION_BYTES} are allowed"
         raise _refused("too-large", text, operation, "send less")
@@ -161,6 +164,11 @@ def error_of(result: Result) -> RaftclusterError | None:
         return Rejected(
             f"the state machine failed: {result[1]}", subject="state machine", remedy="this is a defect of the machine"
         )
+    if kind == UNREADABLE:
+        text = "the command was applied, but its result is no plain value and cannot be kept"
+        lost = OutcomeUnknown(text, subject="result", remedy=f"do not repeat it; in the results of `apply`, {PLAIN}")
+        lost.code = "unreadable-result"
+        return lost
     return OutcomeUnknown(
         "the request is older than the results that are kept", subject="request", remedy="read, then decide"
     )
@@ -232,7 +240,7 @@ class Ring(FieldsInC["Ring"]):
     def get(self, ident: bytes) -> list[Result] | None:
         """The results of the operation with this id, one per command; None if they are not kept."""
         packed = self._results.get(ident)
-        return None if packed is None else unpack(packed)
+        return None if packed is None else unpack_items(packed, [UNREADABLE])
 
     def __len__(self) -> int:
         return self._held
@@ -276,12 +284,12 @@ def _are_results(item: Any) -> bool:
     """True for (id, number of results, packed results)."""
     if type(item) is not list or len(item) != 3 or type(item[0]) is not bytes or type(item[2]) is not bytes:
         return False
-    results = unpack(item[2], limit_bytes=limits.VALUE_BYTES)
+    results = unpack_items(item[2], [UNREADABLE])
     return (
         len(item[0]) == ID_BYTES and type(results) is list and len(results) == item[1] and all(map(_is_result, results))
     )
 
 
 def _is_result(result: Any) -> bool:
-    kinds = ((2, [DONE]), (5, [REJECTED]), (2, [FAILED]), (1, [UNKNOWN]))
+    kinds = ((2, [DONE]), (5, [REJECTED]), (2, [FAILED]), (1, [UNKNOWN]), (1, [UNREADABLE]))
     return type(result) is list and (len(result), result[:1]) in kinds

@@ -113,7 +113,7 @@ def Calls_answer(Calls self, results, error):
                 (<Check>callbacks[at]).answer(value, error)
             else:
                 callbacks[at](value, error)
-        except Exception:
+        except BaseException:
             ANSWER.scope["log"].exception("a caller's callback failed")
 
 

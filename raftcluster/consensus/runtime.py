@@ -51,7 +51,7 @@ T = TypeVar("T")
 _Resolved = tuple[asyncio.Future[Value], Value, RaftclusterError | None]
 _Request = tuple[str, Value, Completion, bytes | None, float]
 """(machine, command, callback, id chosen by the caller, deadline by `time.monotonic`)"""
-_Box = SimpleQueue[tuple[Any, Exception | None]]
+_Box = SimpleQueue[tuple[Any, BaseException | None]]
 """Carries one result, or an error, to a thread that waits."""
 
 WHEEL_SECONDS = 0.02
@@ -96,7 +96,7 @@ class Calls(FieldsInC["Calls"]):
 def _complete(callback: Completion, value: object, error: RaftclusterError | None) -> None:
     try:
         callback(value, error)
-    except Exception:
+    except BaseException:
         log.exception("a caller's callback failed")
 
 
@@ -515,7 +515,7 @@ class Runtime(FieldsInC["Runtime"]):
                     listener(entry[1])
                 except DataVersion:
                     raise  # this program may not understand the entries that follow
-                except Exception:
+                except BaseException:
                     log.exception("a listener failed")
 
     def notify_role(self) -> None:
@@ -528,7 +528,7 @@ def _run_into(box: _Box, work: Callable[[], Any]) -> None:
     """Run `work` for the thread that waits at `box`, which also gets its error."""
     try:
         box.put((work(), None))
-    except Exception as error:  # noqa: BLE001 - raised in the caller's thread
+    except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
         box.put((None, error))
 
 

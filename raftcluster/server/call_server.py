@@ -259,7 +259,7 @@ class CallServer:
         """On a thread of the pool."""
         try:
             with once(message.id) if message.id is not None else contextlib.nullcontext():
-                answer = _Answer(VALUE, plain(self._run(message.method, call)), ends_call=True)
+                answer = _Answer(VALUE, self._run(message.method, lambda: plain(call())), ends_call=True)
         except RaftclusterError as error:
             answer = _Answer(ERROR, describe(error), ends_call=True)
         self._mailbox.put(connection, message.number, answer, None)

@@ -117,7 +117,11 @@ def packed_request(
     number: int, method: str, arguments: Value, ident: bytes | None, frame_bytes: int = limits.WORKER_FRAME_BYTES
 ) -> bytes:
     """A client's message. Raises `FrameError` if it is too large or no plain value."""
-    return _packed([number, method, arguments, ident], frame_bytes)
+    packed = _packed([number, method, arguments, ident], frame_bytes)
+    # The node would close the connection, with the calls of all threads.
+    if not (method == CHECK and is_check(arguments)) and not codec.is_readable(codec.join([packed])):
+        raise FrameError(f"an argument of {method} is no plain value", subject="frame", remedy=codec.PLAIN)
+    return packed
 
 
 def packed_answer(number: int, kind: int, value: Value, frame_bytes: int = limits.WORKER_FRAME_BYTES) -> bytes:

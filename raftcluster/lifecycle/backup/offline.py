@@ -11,6 +11,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Self
 
@@ -86,9 +87,10 @@ class StoppedNode:
         self.applier = Applier(machines.running(), self._store, Bounds().ring, self.anchor.stamp if self.anchor else 0)
         tail = [entry for entry in found.entries if entry[1] > max(self.checkpoint, 1)]
         migrator = Migrator(machines, self.applier, self._store)
-        for entry in tail:
-            self.applier.apply(entry)
-            migrator.on_entry()
+        with ThreadPoolExecutor(1) as apart:  # On the main thread, Ctrl-C would become the result of a command.
+            for entry in tail:
+                apart.submit(self.applier.apply, entry).result()
+                migrator.on_entry()
         changes = [change for entry in tail if (change := voter_set.decode(entry[0])) is not None]
         self.voters = voter_set.fold(self.anchor.voters if self.anchor else founders, changes)
 
