@@ -25,7 +25,6 @@ from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS, USER, unit
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
-ENGINE = "raftcluster/consensus/pysyncobj"
 HOME = "/usr/lib/raftcluster"
 PROGRAM = "/usr/bin/raftcluster"
 SCRIPTS = ("postinst", "prerm", "postrm")
@@ -79,8 +78,7 @@ def _fill(tree: Path, pushed: Artefact) -> None:
     for shell, path in COMPLETIONS.items():
         _write(tree / path, _completion(shell))
     docs = tree / "usr/share/doc/raftcluster"
-    engine = (ROOT / ENGINE / "LICENSE.txt").read_text()
-    _write(docs / "copyright", f"{COPYRIGHT}\n{ENGINE}:\n\n{engine}")
+    _write(docs / "copyright", COPYRIGHT)
     _write(docs / "changelog.gz", (ROOT / "CHANGELOG.md").read_text())
     _write(docs / "changelog.Debian.gz", _changelog(pushed))
     _write(tree / "usr/share/man/man1/raftcluster.1.gz", _manual(pushed))

@@ -8,7 +8,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
 LIBRARY = ("raftcluster", "storage", "transport", "cli")
-ENGINE = Path("raftcluster/consensus/pysyncobj")
 UNTRACKED = {"__pycache__", "build", "dist", "node_modules"}
 
 
@@ -24,12 +23,8 @@ def files() -> list[Path]:
 
 
 def sources(*folders: str) -> dict[str, str]:
-    """Text of every Python file of our own below `folders`, by its path relative to `ROOT`."""
-    return {
-        str(p): (ROOT / p).read_text()
-        for p in files()
-        if p.parts[0] in folders and p.suffix == ".py" and p.parent != ENGINE
-    }
+    """Text of every Python file below `folders`, by its path relative to `ROOT`."""
+    return {str(p): (ROOT / p).read_text() for p in files() if p.parts[0] in folders and p.suffix == ".py"}
 
 
 def _kept(path: Path) -> bool:

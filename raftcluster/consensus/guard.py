@@ -1,4 +1,4 @@
-"""Makes a safe Raft of pysyncobj 0.3.17: rewrites, delays and refuses the messages between the engine and its peers.
+"""Makes a safe Raft of pysyncobj: rewrites, delays and refuses the messages between the engine and its peers.
 
 Without it pysyncobj loses acknowledged writes even on a perfect disk and ordered links. Each guard in `GUARDS` mends a
 fault or enforces a rule of the package's contract. Tests switch one off to show which schedule then fails, and run the

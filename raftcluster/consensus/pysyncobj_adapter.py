@@ -1,7 +1,7 @@
-"""Adapter to pysyncobj 0.3.17: the only file that loads it or uses its private names.
+"""Adapter to pysyncobj: the only file that loads it or uses its private names.
 
-The engine's Raft is in the folder `pysyncobj`, unmodified. Its imports of the rest of its package are answered here, so a
-pysyncobj that the embedding program has installed is neither used nor changed. Numbers in parentheses are lines of `syncobj.py`.
+The installed `syncobj.py` is loaded as a private module, and the package is never imported: that would patch the standard library's
+unpickler, and an embedding program may use pysyncobj itself. Numbers in parentheses are lines of `syncobj.py`.
 
 Replaced:
 
@@ -30,7 +30,9 @@ does; `__updateClusterConfiguration`, after the install of a snapshot. Those tha
 from __future__ import annotations
 
 import builtins
+import importlib.machinery
 import importlib.util
+import logging
 import time
 import zlib
 from collections.abc import Callable
@@ -42,6 +44,7 @@ from raftcluster.consensus import operations, voter_set
 from raftcluster.consensus.journal import Journal
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports, Timing
+from raftcluster.errors import Refusal
 from raftcluster.native import EXTENSION, FieldsInC, in_c
 from raftcluster.storage.ports import Entry
 
@@ -49,6 +52,8 @@ if TYPE_CHECKING:
     from raftcluster.consensus.guard import Guard
 
 NEVER = float("inf")
+VERSIONS = ("0.3.16", "0.3.17")
+"""The releases that pass the simulation, as in pyproject.toml. Earlier ones cannot transfer leadership."""
 
 
 class _NoPickle:
@@ -91,17 +96,41 @@ def _import(name: str, scope: Any = None, local: Any = None, wanted: Any = (), l
     """The `import` statement in the engine's files."""
     if name == "pysyncobj.pickle":
         return SimpleNamespace(pickle=_NoPickle)
+    if level and name not in _siblings:
+        _siblings[name] = _load(name)
     return _siblings[name] if level else __import__(name, scope, local, wanted)
 
 
 def _load(name: str) -> Any:
-    """One file of the engine as a module, which `sys.modules` does not list."""
-    spec = importlib.util.find_spec(f"raftcluster.consensus.pysyncobj.{name}")
-    assert spec is not None and spec.loader is not None
+    """One file of the installed engine as a module, which `sys.modules` does not list."""
+    package = importlib.util.find_spec("pysyncobj")
+    folders = list((package and package.submodule_search_locations) or ())
+    spec = importlib.machinery.PathFinder.find_spec(f"pysyncobj.{name}", folders)
+    if spec is None or spec.loader is None:
+        raise _refusal(f"pysyncobj.{name} is not installed")
     module = importlib.util.module_from_spec(spec)
     vars(module)["__builtins__"] = vars(builtins) | {"__import__": _import}
-    spec.loader.exec_module(module)
+    try:
+        spec.loader.exec_module(module)
+    except (ImportError, AttributeError) as error:
+        raise _refusal(f"the installed pysyncobj cannot be used: {error}") from error
     return module
+
+
+def _refusal(reason: str) -> Refusal:
+    return Refusal(reason, subject="pysyncobj", remedy=f"pip install pysyncobj=={VERSIONS[-1]}")
+
+
+def check_version(*, allow_other: bool) -> str | None:
+    """Raise `Refusal` if the guard is not written for the installed engine; with `allow_other`, return the reason instead."""
+    if ENGINE_VERSION in VERSIONS:
+        return None
+    reason = (
+        f"pysyncobj {ENGINE_VERSION} is installed, but only {' and '.join(VERSIONS)} are known to lose no data here"
+    )
+    if not allow_other:
+        raise _refusal(reason)
+    return reason
 
 
 _siblings: dict[str, Any] = {
@@ -114,10 +143,10 @@ _siblings: dict[str, Any] = {
     "serializer": SimpleNamespace(Serializer=_SnapshotOffer),
     "transport": SimpleNamespace(Transport=None, TCPTransport=None, TransportNotReadyError=_NotReady),
 }
-"""The engine's package as its files see it."""
-_siblings |= {name: _load(name) for name in ("config", "fast_queue", "node", "version")}
-_siblings["serializer"].SERIALIZER_STATE = _siblings["config"].SERIALIZER_STATE
+"""The engine's package as its files see it. Its other files are loaded as they are."""
+_siblings["serializer"].SERIALIZER_STATE = _import("config", level=1).SERIALIZER_STATE
 _engine = _load("syncobj")
+_engine.logger = logging.getLogger("raftcluster.consensus.pysyncobj")
 
 ENGINE_VERSION: str = _engine.VERSION
 _PackageNode: Any = _engine.Node

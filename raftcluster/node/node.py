@@ -22,7 +22,7 @@ from raftcluster import limits
 from raftcluster.aio import twin
 from raftcluster.arguments import to_names
 from raftcluster.codec import Value
-from raftcluster.consensus import messages, snapshots
+from raftcluster.consensus import messages, pysyncobj_adapter, snapshots
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
@@ -119,7 +119,7 @@ class NodeSettings(TypedDict, total=False):
     timing: Timing | None
     bounds: Bounds | None
     allow_other_engine: bool
-    """No effect: the engine is part of this package."""
+    """Start with a version of pysyncobj that raftcluster is not tested with; the alarm `engine` then stands."""
     outlet: SystemLog | None
     nft: Nft | None
     alarm_command: str | None
@@ -183,7 +183,8 @@ class Node:
         self._closed = False
         self._undo = ExitStack()
         """Ends what was begun, in reverse order; each step is taken whatever another one raises."""
-        self._alarms: dict[str, str] = {}
+        other_engine = pysyncobj_adapter.check_version(allow_other=allow_other_engine)
+        self._alarms: dict[str, str] = {} if other_engine is None else {"engine": other_engine}
         try:
             # The data directory is locked: one process has it. It says who this node is.
             self.directory = directory = DataDirectory.open(path)

@@ -110,7 +110,6 @@ def test_the_wheel_holds_exactly_what_is_tracked(wheel: Path) -> None:
         f"raftcluster/native/extension{EXTENSION_SUFFIXES[0]}",
     }
     assert [name for name in names if name.endswith("licenses/LICENSE")]
-    assert [name for name in names if name.endswith(f"licenses/{checkout.ENGINE}/LICENSE.txt")]
 
 
 def test_it_is_installed_without_a_compiler(wheel: Path, tmp_path: Path) -> None:
@@ -131,7 +130,7 @@ def test_the_embedders_namespace_is_theirs(installed: Path, name: str) -> None:
 
 
 def test_importing_changes_nothing(installed: Path) -> None:
-    paths = sorted(set(installed.glob("raftcluster/**/*.py")) - set((installed / checkout.ENGINE).iterdir()))
+    paths = sorted(installed.glob("raftcluster/**/*.py"))
     modules = [".".join(path.relative_to(installed).with_suffix("").parts).removesuffix(".__init__") for path in paths]
     assert "raftcluster.consensus.pysyncobj_adapter" in modules
     assert changed(installed, [name for name in modules if not name.endswith(".__main__")]) == {}

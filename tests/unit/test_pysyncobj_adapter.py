@@ -1,10 +1,11 @@
-"""The adapter loads the included engine, and leaves the published module as it is."""
+"""The adapter accepts the tested versions of the engine, and leaves the published module as it is."""
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
-from importlib.metadata import distribution
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -13,29 +14,59 @@ import pytest
 
 from raftcluster.consensus import pysyncobj_adapter, voter_set
 from raftcluster.consensus.voter_set import VoterChange
-from tests.checkout import ENGINE, ROOT
+from tests.checkout import ROOT
 
-
-def test_the_included_files_are_the_published_ones() -> None:
-    included = {file.name: file.read_bytes() for file in (ROOT / ENGINE).glob("*.py")}
-    assert "syncobj.py" in included
-    assert included == {name: Path(pysyncobj.__file__).with_name(name).read_bytes() for name in included}
-    assert "Copyright (c) 2016 Filipp Ozinov" in (licence := (ROOT / ENGINE / "LICENSE.txt").read_text())
-    # Where pip installs the licence, and whether at all, depends on its version.
-    assert {file.read_text() for file in distribution("pysyncobj").files if file.name == "LICENSE.txt"} <= {licence}
-
-
-def test_a_node_runs_without_an_installed_engine(tmp_path: Path) -> None:
-    program = """
-import sys
-sys.modules["pysyncobj"] = None
+NODE = """
 import raftcluster
 raftcluster.init("node", cluster="c", node="n", listen=("127.0.0.1", 0), advertise=("127.0.0.1", 9777))
+try:
+    raftcluster.Node.open("node").close()
+except raftcluster.Refusal as error:
+    print(error)
 with raftcluster.Node.open("node", allow_other_engine=True) as node:
     node.config.set("a", 1, deadline=60)
-    assert node.config.get("a") == 1
+    print(node.config.get("a"), node.status()["alarms"])
 """
-    subprocess.run([sys.executable, "-c", program], check=True, cwd=tmp_path)
+
+
+def run(program, folder):
+    """A child process, in which a `pysyncobj` in `folder` precedes the installed one."""
+    return subprocess.run([sys.executable, "-c", program], cwd=folder, capture_output=True, text=True)
+
+
+def other_engine(folder, file, text):
+    shutil.copytree(Path(pysyncobj.__file__).parent, folder / "pysyncobj", ignore=shutil.ignore_patterns("__pycache__"))
+    (folder / "pysyncobj" / file).write_text(text)
+
+
+def test_the_dependency_has_the_range_that_the_adapter_accepts():
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    assert f"pysyncobj>={pysyncobj_adapter.VERSIONS[0]},<={pysyncobj_adapter.VERSIONS[-1]}" in dependencies
+    assert pysyncobj_adapter.check_version(allow_other=False) is None
+
+
+def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
+    other_engine(tmp_path, "version.py", "VERSION = '0.4.0'")
+    child = run(NODE, tmp_path)
+    assert child.returncode == 0, child.stderr
+    refusal, allowed = child.stdout.splitlines()
+    assert "pysyncobj 0.4.0 is installed" in refusal and "pip install pysyncobj==0.3.17" in refusal
+    assert allowed.startswith("1 ") and "engine" in allowed and "0.4.0" in allowed
+
+
+@pytest.mark.parametrize("text", ["from .journal import other", "from .missing import anything"])
+def test_an_engine_that_cannot_be_loaded_is_named_with_the_remedy(tmp_path, text):
+    other_engine(tmp_path, "syncobj.py", text)
+    assert "pip install pysyncobj==0.3.17" in run("from raftcluster import Node", tmp_path).stderr.splitlines()[-1]
+
+
+def test_a_node_imports_nothing_of_the_package_and_leaves_pickle_alone(tmp_path):
+    before = "import pickle, sys; dispatch = dict(pickle._Unpickler.dispatch)"
+    after = (
+        "assert pickle._Unpickler.dispatch == dispatch and not [m for m in sys.modules if m.startswith('pysyncobj')]"
+    )
+    child = run(before + NODE + after, tmp_path)
+    assert child.returncode == 0, child.stderr
 
 
 def test_the_published_module_is_untouched() -> None:

@@ -14,6 +14,7 @@ import tomllib
 from tests.checkout import ROOT
 
 TESTS = {
+    "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/test_seeds",
     "dnspython": "unit/test_greylist_dns",
     "spftrace": "unit/test_greylist_dns",
     "click": "unit/test_cli_common integration/test_control_cli",
