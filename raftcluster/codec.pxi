@@ -1,4 +1,4 @@
-# Counterparts of codec.py. msgpack needs three passes over a message: for its claimed lengths, its values and its nesting. `unpack_plain` needs one.
+# Counterparts of codec.py. msgpack needs three passes over an entry: for its claimed lengths, its values and its nesting. `unpack_plain` needs one.
 
 cdef Original PACK = Original("pack")
 cdef object UNUSUAL = object()
@@ -16,7 +16,7 @@ cpdef bytes pack(value):
 
 
 cdef unpack_plain(const uint8_t* data, Py_ssize_t size):
-    """One whole value of at most four levels, with ASCII texts, finite floats and no negative integers; otherwise `UNUSUAL`."""
+    """One whole value of at most four levels, of lists, bytes, short ASCII texts and natural numbers; otherwise `UNUSUAL`."""
     cdef Span rest = Span(data, size)
     value = take_value(&rest, 4)
     return UNUSUAL if rest.size else value
@@ -39,24 +39,20 @@ cdef take_value(Span* rest, int levels):
     if tag < 0x80:
         return tag
     if tag < 0x90:
-        return take_dict(rest, tag & 15, levels)
+        return UNUSUAL
     if tag < 0xA0:
         return take_list(rest, tag & 15, levels)
     if tag < 0xC0:
         return take_text(rest, tag & 31)
     if tag in (0xC0, 0xC2, 0xC3):
         return None if tag == 0xC0 else tag == 0xC3
-    cdef int width = 8 if tag == 0xCB else 2 if tag == 0xDC else 1 << (tag & 3)
-    if tag not in (0xC4, 0xC5, 0xC6, 0xCB, 0xCC, 0xCD, 0xCE, 0xCF, 0xDC):
+    cdef int width = 2 if tag == 0xDC else 1 << (tag & 3)
+    if tag not in (0xC4, 0xC5, 0xC6, 0xCC, 0xCD, 0xCE, 0xCF, 0xDC):
         return UNUSUAL
     data = take(rest, width)
     if data == NULL:
         return UNUSUAL
     cdef uint64_t number = read_number(data, width)
-    cdef double real = 0
-    if tag == 0xCB:
-        memcpy(&real, &number, 8)
-        return <object>real if isfinite(real) else UNUSUAL
     if tag == 0xDC:
         return take_list(rest, number, levels)
     if tag >= 0xCC:
@@ -83,15 +79,4 @@ cdef take_list(Span* rest, int count, int levels):
         if item is UNUSUAL:
             return UNUSUAL
         items.append(item)
-    return items
-
-
-cdef take_dict(Span* rest, int count, int levels):
-    cdef dict items = {}
-    for _ in range(count):
-        key = take_value(rest, 0) if levels else UNUSUAL
-        item = take_value(rest, levels - 1) if type(key) is str else UNUSUAL
-        if item is UNUSUAL:
-            return UNUSUAL
-        items[key] = item
     return items

@@ -13,7 +13,6 @@ from typing import Final
 from raftcluster import codec, limits
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError
-from raftcluster.native import FieldsInC, in_c
 
 HEADER_BYTES: Final = 4
 _LENGTH: Final = struct.Struct(">I")
@@ -22,7 +21,6 @@ _INITIAL: Final = 2 * _ROOM
 _KEPT: Final = 256 * limits.KIB  # Larger buffers are released after use.
 
 
-@in_c
 def encode(value: Value) -> bytes:
     """One frame. Raises `FrameError` when it would be longer than any peer accepts."""
     body = codec.pack(value)
@@ -31,7 +29,7 @@ def encode(value: Value) -> bytes:
     return _LENGTH.pack(len(body)) + body
 
 
-class Decoder(FieldsInC["Decoder"]):
+class Decoder:
     """Incremental decoder: read into `room()`, call `advance(count)`, take `values()`.
 
     The buffer holds at most one unfinished frame and one read. After a `FrameError` the connection must be closed.
@@ -69,7 +67,6 @@ class Decoder(FieldsInC["Decoder"]):
         while (value := self._next()) is not ...:
             yield value
 
-    @in_c
     def _next(self) -> Value:
         """The value of the first frame; `...` until it is complete."""
         if (length := self._pending()) is None or self._end - self._start < HEADER_BYTES + length:

@@ -13,7 +13,6 @@ from typing import Final
 from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.transport import frames
 from raftcluster.transport.ports import Event, LinkInfo, Message
 from raftcluster.transport.trust import PeerConnection
@@ -27,7 +26,7 @@ READ_BYTES: Final = 256 * limits.KIB
 _WRITE_BYTES: Final = 256 * limits.KIB  # Encrypted at once. TLS never releases larger buffers.
 
 
-class Link(FieldsInC["Link"]):
+class Link:
     """Takes over an authenticated connection. Every method raises `OSError` or `RaftclusterError` when the link has failed."""
 
     def __init__(self, connection: PeerConnection) -> None:
@@ -59,7 +58,6 @@ class Link(FieldsInC["Link"]):
         """Bytes accepted by `send` that the kernel has not taken yet."""
         return self._queued + len(self._encrypted)
 
-    @in_c
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False when the queue is full."""
         if self.queued + len(frame) > limits.LINK_QUEUE_BYTES:
@@ -68,7 +66,6 @@ class Link(FieldsInC["Link"]):
         self._queued += len(frame)
         return True
 
-    @in_c
     def flush(self) -> None:
         """Write until the queue is empty or the kernel's buffer is full (`blocked`)."""
         while True:
@@ -84,7 +81,6 @@ class Link(FieldsInC["Link"]):
                 return
             self._encrypted = self._encrypted[sent:]
 
-    @in_c
     def receive(self, scratch: memoryview, events: list[Event], now: float) -> None:
         """Append received messages to `events`, at most `LINK_BURST_MESSAGES` and about `LINK_BURST_BYTES` of them. When `pending`
         is set, call it again without waiting."""

@@ -23,7 +23,6 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.transport import connect, frames, handshake, sockets
 from raftcluster.transport.acceptor import Acceptor, Handlers
 from raftcluster.transport.link import READ_BYTES, Link
@@ -39,7 +38,7 @@ _SWEEP_SECONDS: Final = 0.25
 _CLOSE_SECONDS: Final = 5.0  # for the threads, of which only name resolution cannot be interrupted
 
 
-class Mesh(FieldsInC["Mesh"]):
+class Mesh:
     """Implements `ports.Links`, where the methods are documented. `close` must not be called while another thread is in `poll`."""
 
     def __init__(
@@ -165,7 +164,6 @@ class Mesh(FieldsInC["Mesh"]):
         self._acceptor.track(stream)
         return stream
 
-    @in_c
     def wake(self) -> None:
         with self._lock:
             if not self._closed:
@@ -195,7 +193,6 @@ class Mesh(FieldsInC["Mesh"]):
 
     # --- the tick thread
 
-    @in_c
     def poll(self, timeout: float) -> list[Event]:
         self._process_requests()
         self.flush()
@@ -223,12 +220,10 @@ class Mesh(FieldsInC["Mesh"]):
         events, self._events = self._events, []
         return events
 
-    @in_c
     def send(self, peer: str, message: dict[str, Value]) -> bool:
         link = self._links.get(peer)
         return link is not None and link.send(frames.encode(message))
 
-    @in_c
     def flush(self) -> None:
         for link in self._links.values():
             if link.queued and not link.blocked:

@@ -59,10 +59,11 @@ def return_again(value, tables, stamp):
 
 cpdef tuple Applier_apply(Applier self, entry):
     command = entry[0]
-    if not is_regular(command) or len(command) < 9 or self._removed or self.overlay._open:
+    stamp = APPLY_ENTRY.scope["operations"].entry_stamp(command)
+    if stamp is None or self._removed or self.overlay._open:
         return APPLY_ENTRY.python(self, entry)
     reach("entry.apply.before")
-    self.stamp = max(self.stamp, min(read_number(data_of(command) + 1, 8), <uint64_t>CEILING_MS))
+    self.stamp = max(self.stamp, stamp)
     cdef set touched = set()
     cdef list results = []
     cdef dict new = {}

@@ -22,7 +22,6 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from raftcluster import limits
-from raftcluster.native import FieldsInC, in_c
 
 FRESH_MS = 5_000.0
 """A peer's wall clock counts towards the median for this long."""
@@ -47,7 +46,7 @@ class _Answer(NamedTuple):
     known: Known | None
 
 
-class ClusterTime(FieldsInC["ClusterTime"]):
+class ClusterTime:
     """One node's estimate. `boot` and `wall` return milliseconds. Thread: tick thread only."""
 
     def __init__(self, boot: Callable[[], float], wall: Callable[[], float], disabled: Collection[str] = ()) -> None:
@@ -103,7 +102,6 @@ class ClusterTime(FieldsInC["ClusterTime"]):
         """Note the clocks in `peer`'s acknowledgement of an append of `term`."""
         self._answers[peer] = _Answer(wall, self._boot(), term, known)
 
-    @in_c
     def stamp(self, term: int, last: float, voters: Collection[str], me: str) -> float | None:
         """The stamp for an entry of `term`; None while the time is unknown. `last` is the greatest stamp in this node's log and
         tables."""

@@ -16,7 +16,6 @@ from raftcluster.consensus.cluster_time import ClusterTime
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
-from raftcluster.native import FieldsInC
 
 NEVER = float("-inf")
 CLOCK_CHECK_SECONDS = 1.0
@@ -98,7 +97,7 @@ class Election:
             engine.campaign()
 
 
-class Leadership(FieldsInC["Leadership"]):
+class Leadership:
     """Transfers leadership: on request, and when this leader's wall clock is off. Thread: tick thread only."""
 
     def __init__(self, engine: Engine, clock: ClusterTime, ports: Ports, patience_seconds: float) -> None:

@@ -22,7 +22,6 @@ from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.errors import FrameError
-from raftcluster.native import FieldsInC
 from raftcluster.storage.ports import Entry
 
 GUARDS = {
@@ -73,7 +72,7 @@ class _AppendReply:
     """The append had no entries: it is a heartbeat or carries a new commit index."""
 
 
-class Guard(FieldsInC["Guard"]):
+class Guard:
     """One node's guard. Thread: tick thread only."""
 
     def __init__(

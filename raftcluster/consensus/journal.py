@@ -13,14 +13,13 @@ from typing import overload
 from raftcluster import failpoints
 from raftcluster.consensus import voter_set
 from raftcluster.consensus.recovery import ResumePoint
-from raftcluster.native import FieldsInC
 from raftcluster.storage.ports import Entry, Log, Record
 
 _Ticket = tuple[int, int, float]
 """(number, end index, when submitted). The index is at most the last one that the log has had at any time since."""
 
 
-class Journal(FieldsInC["Journal"]):
+class Journal:
     """See above. Thread: tick thread only."""
 
     def __init__(

@@ -5,10 +5,9 @@ from __future__ import annotations
 from raftcluster import limits
 from raftcluster.consensus.replica import Replica
 from raftcluster.host import Outage
-from raftcluster.native import FieldsInC, in_c
 
 
-class OutageWatch(FieldsInC["OutageWatch"]):
+class OutageWatch:
     """Thread: the tick thread updates `current`, any thread reads it."""
 
     def __init__(self, now: float) -> None:
@@ -19,7 +18,6 @@ class OutageWatch(FieldsInC["OutageWatch"]):
         self._led_at = self._committed_at = now
         self._commit_index = 0
 
-    @in_c
     def update(self, replica: Replica, now: float) -> None:
         """Look at the replica, after it has received what has arrived."""
         heard = now if replica.engine.is_leader else replica.guard.election.leader_heard

@@ -8,13 +8,12 @@ from collections.abc import Callable, Iterator
 from raftcluster.consensus import operations
 from raftcluster.consensus.operations import Operation, Result
 from raftcluster.errors import RaftclusterError
-from raftcluster.native import FieldsInC, in_c
 
 Answer = Callable[[list[Result] | None, RaftclusterError | None], None]
 """Gets the results of an operation, one per command, or the error."""
 
 
-class Pending(FieldsInC["Pending"]):
+class Pending:
     """An operation without a result."""
 
     def __init__(self, packed: bytes, commands: int, answers: list[Answer]) -> None:
@@ -23,7 +22,7 @@ class Pending(FieldsInC["Pending"]):
         """When it was last sent; None if it never was, and so cannot be applied."""
 
 
-class Outbox(FieldsInC["Outbox"]):
+class Outbox:
     """Thread: tick thread only."""
 
     def __init__(self) -> None:
@@ -71,7 +70,6 @@ class Outbox(FieldsInC["Outbox"]):
         self._forget(ident)
         return pending.sent_at is None
 
-    @in_c
     def answer(self, ident: bytes, results: list[Result]) -> None:
         """Pass the results to all that wait for this id."""
         if ident in self._pending:

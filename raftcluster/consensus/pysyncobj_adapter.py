@@ -21,7 +21,6 @@ Private members of `SyncObj` that are read or written:
 * `__raftLastApplied`, `__raftCommitIndex`: start at the checkpoint's index, and follow the install of a snapshot.
 * `__otherNodes`, `__readonlyNodes`: learners that become voters, and back.
 * `__newAppendEntriesTime`: when the next heartbeat is due.
-* Those in `_FIELDS_IN_C`: with the extension, `pysyncobj_adapter.pxi` does the engine's work while a leader is steady.
 
 Private methods that are called: `__onMessageReceived` and the four `__on[Readonly]Node[Dis]connected`, as a transport
 does; `__updateClusterConfiguration`, after the install of a snapshot. Those that are overridden say why where they stand.
@@ -45,7 +44,6 @@ from raftcluster.consensus.journal import Journal
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.errors import Refusal
-from raftcluster.native import EXTENSION, FieldsInC, in_c
 from raftcluster.storage.ports import Entry
 
 if TYPE_CHECKING:
@@ -164,15 +162,13 @@ def clock() -> float:
     return float(_engine.monotonicTime())
 
 
-class EnginePeer(_PackageNode, FieldsInC["EnginePeer"]):  # type: ignore[misc]
+class EnginePeer(_PackageNode):  # type: ignore[misc]
     """A node as the engine knows it. Hashed by its id alone, so that sets iterate alike in every process."""
 
     def __init__(self, id: str) -> None:
         super().__init__(id)
-        self.name = id
         self._hash = zlib.crc32(id.encode())  # the engine's dictionaries need it dozens of times an entry
 
-    @in_c
     def __hash__(self) -> int:
         return self._hash
 
@@ -199,7 +195,7 @@ class _Transport:
     setOnUtilityMessageCallback = addNode = dropNode = tryGetReady = waitReady = destroy = _ignore  # noqa: N815
 
 
-class Engine(_SyncObj, FieldsInC["Engine"]):  # type: ignore[misc]
+class Engine(_SyncObj):  # type: ignore[misc]
     """One node's Raft. Thread: tick thread only.
 
     `feed` returns new entries whenever this node leads and may append. `apply` gets each committed entry once, in order,
@@ -353,8 +349,7 @@ class Engine(_SyncObj, FieldsInC["Engine"]):  # type: ignore[misc]
         self.transferLeadership(node, lambda _, reason: reasons.append(reason))
         return reasons == [_engine.FAIL_REASON.SUCCESS]
 
-    def _onTick(self, timeToWait: float = 0.0, now: float | None = None) -> None:  # noqa: N802, N803 - the engine's names
-        """`now` is given by the extension, which has read the clock and found an election due."""
+    def _onTick(self, timeToWait: float = 0.0) -> None:  # noqa: N802, N803 - the engine's names
         journal = self.journal
         journal.flush()
         if self._waits_for_disk():
@@ -365,7 +360,7 @@ class Engine(_SyncObj, FieldsInC["Engine"]):  # type: ignore[misc]
             # A candidate starts no other election before its vote for itself is durable.
             deadline = max(deadline, clock() + self.conf.appendEntriesPeriod)
         if not self.is_leader:
-            campaign, deadline = self._may_campaign(deadline, clock() if now is None else now)
+            campaign, deadline = self._may_campaign(deadline, clock())
             # The engine compares the deadline with a later reading of the clock, so it is out of reach for this tick.
             self._SyncObj__raftElectionDeadline = 0.0 if campaign else NEVER
         try:
@@ -418,13 +413,6 @@ class Engine(_SyncObj, FieldsInC["Engine"]):  # type: ignore[misc]
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         super()._SyncObj__sendAppendEntries()
         self.guard.on_appends_sent()
-
-    _send_appends = _SyncObj__sendAppendEntries
-
-    def _step_down(self) -> None:
-        """For the extension: this leader has not heard a quorum (679-686)."""
-        self._SyncObj__setState(_engine._RAFT_STATE.FOLLOWER)
-        self._SyncObj__raftLeader = None
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
         """Apply what is committed, each entry once and in order. A leader first sends the commit index with the next batch, so
@@ -492,26 +480,3 @@ class Engine(_SyncObj, FieldsInC["Engine"]):  # type: ignore[misc]
         voters = sorted(self.journal.voters() - {self.me})
         self._SyncObj__updateClusterConfiguration([self._peer(voter) for voter in voters])
         self._sort_links()
-
-
-_FIELDS_IN_C = {
-    "_SyncObj__raftState": "raft_role",
-    "_SyncObj__raftCurrentTerm": "raft_term",
-    "_SyncObj__raftCommitIndex": "raft_commit",
-    "_SyncObj__raftLastApplied": "raft_applied",
-    "_SyncObj__raftElectionDeadline": "raft_election_at",
-    "_SyncObj__newAppendEntriesTime": "raft_heartbeat_at",
-    "_SyncObj__transferInProgress": "raft_is_transferring",
-    "_SyncObj__raftLeader": "raft_leader",
-    "_SyncObj__otherNodes": "raft_voters",
-    "_SyncObj__readonlyNodes": "raft_learners",
-    "_SyncObj__connectedNodes": "raft_linked",
-    "_SyncObj__raftNextIndex": "raft_next",
-    "_SyncObj__raftMatchIndex": "raft_match",
-    "_SyncObj__lastResponseTime": "raft_heard",
-}
-"""Attribute of the engine -> the extension's field that stores it."""
-
-if EXTENSION is not None:
-    for _attribute, _field in _FIELDS_IN_C.items():
-        setattr(Engine, _attribute, getattr(Engine, _field))

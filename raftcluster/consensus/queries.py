@@ -19,7 +19,6 @@ from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.native import FieldsInC
 
 
 @dataclass(slots=True, eq=False)
@@ -35,7 +34,7 @@ _Probe = tuple[int, int, Callable[[int | None], object]]
 """(term, commit index, callback): the index is valid for reads once a quorum has confirmed this leader."""
 
 
-class Queries(FieldsInC["Queries"]):
+class Queries:
     """One node's reads. Thread: tick thread only."""
 
     def __init__(self, engine: Engine, guard: Guard, clock: ClusterTime, ports: Ports) -> None:

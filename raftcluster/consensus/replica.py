@@ -36,11 +36,10 @@ from raftcluster.consensus.queries import Queries
 from raftcluster.consensus.snapshots import SnapshotHolds
 from raftcluster.errors import StorageFailed, StorageFull, Unavailable
 from raftcluster.machine import StateMachine
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.ports import Entry, Log, TableStore
 
 
-class Replica(FieldsInC["Replica"]):
+class Replica:
     """See above. Thread: tick thread only."""
 
     def __init__(
@@ -142,7 +141,6 @@ class Replica(FieldsInC["Replica"]):
                 self._leader_linked = False  # a link that is replaced is up again before the next step
             self.queries.link_down(peer)
 
-    @in_c
     def deliver(self, peer: str, message: Message) -> None:
         """Handle a message of `peer`. Raises `FrameError` if it is malformed; the caller then closes that link."""
         kind = messages.check(message, self.engine.term)
@@ -160,7 +158,6 @@ class Replica(FieldsInC["Replica"]):
             if kind == "append_entries" and message["term"] == self.engine.term:
                 self.queries.on_append(message)
 
-    @in_c
     def pause(self) -> float:
         """Seconds until the next step is due, for a leader's heartbeat; at most `TICK_SECONDS`."""
         due = self.engine.heartbeat_in() if self.engine.is_leader else limits.TICK_SECONDS
@@ -168,7 +165,6 @@ class Replica(FieldsInC["Replica"]):
 
     # ---- the step
 
-    @in_c
     def step(self) -> None:
         """Do all that can be done now. Whatever it raises must stop the node."""
         self._watch_leader()
@@ -186,7 +182,6 @@ class Replica(FieldsInC["Replica"]):
         self._checkpoint()
         self.journal.flush()
 
-    @in_c
     def _durable(self, ticket: int) -> None:
         self.journal.note_durable(ticket)
         self.guard.on_durable()
@@ -226,7 +221,6 @@ class Replica(FieldsInC["Replica"]):
 
     # ---- operations
 
-    @in_c
     def submit(self, operation: Operation, answer: Answer) -> None:
         """Replicate and apply `operation`. Calls `answer(results, None)` or `answer(None, Unavailable)`, possibly before
         returning.
@@ -267,7 +261,6 @@ class Replica(FieldsInC["Replica"]):
         for pending in taken.values():
             pending.sent_at = now
 
-    @in_c
     def _enqueue(self, packed: list[Any]) -> None:
         if not self.engine.is_leader:
             return
@@ -282,7 +275,6 @@ class Replica(FieldsInC["Replica"]):
                 self._queue[operation] = None
                 self._queue_bytes += len(operation)
 
-    @in_c
     def _feed(self) -> list[bytes]:
         """Return the entry to append now: all operations that wait, within the bounds."""
         now = self.ports.now()
@@ -318,11 +310,9 @@ class Replica(FieldsInC["Replica"]):
         self._last_stamp = max(self._last_stamp, int(time))
         return [operations.encode_entry(self._last_stamp, batch)]
 
-    @in_c
     def _may_apply(self) -> bool:
         return not self._fetching and self.applier.overlay.keys < self.bounds.overlay_keys
 
-    @in_c
     def _apply(self, entry: Entry) -> None:
         """Execute a committed entry and answer the callers that wait on this node."""
         answers, machines = self.applier.apply(entry)

@@ -4,8 +4,6 @@ cdef Original SUBMIT = Original("Runtime.submit")
 cdef Original ANSWER = Original("Calls.answer")
 cdef Original GROUP = Original("Runtime._submit_requests")
 cdef Original SUBMIT_GROUP = Original("Runtime._submit")
-Original("Runtime._turn")
-Original("Runtime.post")
 
 cdef extern from "<pthread.h>":
     int pthread_atfork(void*, void*, void (*)() noexcept)
@@ -30,53 +28,10 @@ cdef class Calls:
 
 
 cdef class Runtime:
-    cdef public object replica, _witness, _links, _posts, _requests, _futures, _doubtful, _flushing, failure
-    cdef public OutageWatch outages
+    cdef public object replica, _requests, _doubtful, failure
     cdef public dict _wheel
     cdef public int64_t _pid, _wheel_step
     cdef public bint _asleep, _stopping, _closed
-
-    cdef wake(self):
-        if self._asleep:
-            self._asleep = False
-            self._links.wake()
-
-
-def Runtime__turn(Runtime self):
-    cdef double pause = 0, resolution = GROUP.scope["WHEEL_SECONDS"]
-    links, witness = self._links, self._witness
-    self._asleep = True
-    if not self._posts and not self._requests:
-        pause = witness.pause()
-    events = links.poll(min(pause, resolution) if self._wheel else pause)
-    self._asleep = False
-    for event in events:
-        if type(event[-1]) is not dict:  # It is no `Message`.
-            self._on_event(event)
-            continue
-        self.outages.heard.add(event[0])
-        try:
-            witness.deliver(event[0], event[1])
-        except GROUP.scope["FrameError"] as error:
-            links.drop(event[0], str(error))
-    OutageWatch_update(self.outages, self.replica, time.monotonic())
-    for _ in range(len(self._posts)):
-        self._posts.popleft()()
-    Runtime__submit_requests(self)
-    links.flush()
-    witness.step()
-    if <int64_t>(<double>time.monotonic() / resolution) > self._wheel_step:
-        self._expire()
-    links.flush()
-    if self._futures:
-        self._resolve()
-    if self._flushing is not None:
-        self._flush(*self._flushing)
-
-
-def Runtime_post(Runtime self, work):
-    self._posts.append(work)
-    self.wake()
 
 
 def Runtime_submit(Runtime self, machine, command, callback, *, id=None, deadline=...):
@@ -94,7 +49,8 @@ def Runtime_submit(Runtime self, machine, command, callback, *, id=None, deadlin
     ):
         return SUBMIT.python(self, machine, command, callback, id=id, deadline=deadline)
     self._requests.append((machine, command, callback, id, time.monotonic() + deadline))
-    self.wake()
+    if self._asleep:
+        self._wake()
     if self._closed:
         self._refuse_requests()
 
@@ -148,13 +104,13 @@ cpdef Runtime__submit_requests(Runtime self):
 cpdef Runtime__submit(Runtime self, list requests):
     cdef tuple request = requests[0]
     machine, chosen = request[0], request[3]
-    if chosen in self._doubtful or not isinstance(self.replica, Replica):
+    if chosen in self._doubtful:
         return SUBMIT_GROUP.python(self, requests)
     cdef Calls calls = Calls.__new__(GROUP.scope["Calls"])
     cdef list commands = []
     calls.named, calls.callbacks, calls.deadline = chosen is not None, [], request[4]
     calls.ident = chosen if calls.named else GROUP.scope["os"].urandom(ID_BYTES)
-    calls.born = (<Replica>self.replica).engine.raft_applied
+    calls.born = self.replica.engine.applied
     for request in requests:
         commands.append(request[1])
         calls.callbacks.append(request[2])

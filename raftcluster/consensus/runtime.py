@@ -170,7 +170,6 @@ class Runtime(FieldsInC["Runtime"]):
         """True if this is called on the tick thread, where nothing may wait."""
         return threading.get_ident() == self._thread_id
 
-    @in_c
     def post(self, work: Callable[[], None]) -> None:
         """Run `work` on the tick thread soon, in order."""
         self._posts.append(work)
@@ -232,7 +231,6 @@ class Runtime(FieldsInC["Runtime"]):
         finally:
             self._end()
 
-    @in_c
     def _turn(self) -> None:
         """Wait for something to happen, and do all that follows from it."""
         links = self._links

@@ -30,7 +30,6 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.witness import Witness
 from raftcluster.errors import FrameError
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.ports import Entry, Row, Unit, size_of
 
 DIVERGED: Final = "diverged"
@@ -78,7 +77,7 @@ class _Round:
     """Node -> its tables that do not count for a majority."""
 
 
-class Sentinel(FieldsInC["Sentinel"]):
+class Sentinel:
     """Attaches itself to a replica and to the witness, which drives it. Thread: tick thread only."""
 
     def __init__(
@@ -197,7 +196,6 @@ class Sentinel(FieldsInC["Sentinel"]):
 
     # ---- the leader asks
 
-    @in_c
     def _step(self) -> None:
         replica, engine = self._replica, self._replica.engine
         if not engine.is_leader:

@@ -25,7 +25,6 @@ from raftcluster.consensus import messages
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, covers
 from raftcluster.consensus.replica import Replica
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.ports import Entry
 
 CHECKS: Final = {
@@ -66,7 +65,7 @@ class _Link:
     """[index, digest] of entries that the peer knew to be committed in `term`, and that are not compared yet."""
 
 
-class Witness(FieldsInC["Witness"]):
+class Witness:
     """Driven in the replica's place, with the same duties. Thread: tick thread only."""
 
     def __init__(
@@ -110,7 +109,6 @@ class Witness(FieldsInC["Witness"]):
         """True if a message of `messages.ADDED` may be sent to `peer`."""
         return peer in self._links and kind in self._links[peer].kinds
 
-    @in_c
     def deliver(self, peer: str, message: Message) -> None:
         """As `Replica.deliver`."""
         link, kind = self._links.get(peer), message.get("type")
@@ -223,7 +221,6 @@ class Witness(FieldsInC["Witness"]):
 
     # ---- the step
 
-    @in_c
     def step(self) -> None:
         """As `Replica.step`."""
         reason = self.evidence.excluded.get(self._me)
@@ -240,7 +237,6 @@ class Witness(FieldsInC["Witness"]):
         for peer in sorted(self._unsent):
             self._send(peer)
 
-    @in_c
     def pause(self) -> float:
         """As `Replica.pause`."""
         return limits.TICK_SECONDS if self._me in self.evidence.excluded else self._replica.pause()

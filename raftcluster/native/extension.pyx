@@ -5,14 +5,12 @@ cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.dict cimport PyDict_GetItem, PyDict_SetItem
-from cpython.exc cimport PyErr_SetFromErrno
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
-from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_SET_ITEM
-from libc.errno cimport EAGAIN, EINTR, errno
-from libc.math cimport INFINITY, isfinite, trunc
+from libc.errno cimport EINTR, errno
+from libc.math cimport trunc
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport qsort
 from libc.string cimport memchr, memcmp, memcpy
@@ -22,7 +20,6 @@ import time
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(type, Py_ssize_t)
-    long long PyLong_AsLongLongAndOverflow(object, int*)
     bint PyUnicode_IS_ASCII(object)
     uint8_t* PyUnicode_1BYTE_DATA(object)
 
@@ -98,9 +95,6 @@ cdef new_named_tuple(type kind, tuple fields):
 
 include "raftcluster/failpoints.pxi"
 include "raftcluster/codec.pxi"
-include "transport/frames.pxi"
-include "transport/link.pxi"
-include "transport/mesh.pxi"
 include "storage/log.pxi"
 include "storage/bloom.pxi"
 include "storage/runs.pxi"
@@ -115,17 +109,7 @@ include "raftcluster/server/protocol.pxi"
 include "raftcluster/server/policy/batch_io.pxi"
 include "raftcluster/server/policy/protocol.pxi"
 include "raftcluster/machines/greylist/machine.pxi"
-include "raftcluster/consensus/journal.pxi"
-include "raftcluster/consensus/cluster_time.pxi"
-include "raftcluster/consensus/messages.pxi"
-include "raftcluster/consensus/pysyncobj_adapter.pxi"
-include "raftcluster/consensus/guard.pxi"
-include "raftcluster/consensus/outbox.pxi"
 include "raftcluster/consensus/operations.pxi"
 include "raftcluster/consensus/applier.pxi"
-include "raftcluster/consensus/replica.pxi"
-include "raftcluster/consensus/witness.pxi"
-include "raftcluster/consensus/sentinel.pxi"
-include "raftcluster/consensus/outage.pxi"
 include "raftcluster/consensus/runtime.pxi"
 include "raftcluster/node/activity.pxi"

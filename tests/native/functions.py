@@ -8,7 +8,6 @@ from raftcluster.consensus import operations
 from raftcluster.errors import RaftclusterError
 from raftcluster.machines.greylist import addresses, rules
 from raftcluster.storage import runs
-from raftcluster.transport import frames
 from tests.native.checks import damaged
 
 chance = Random()
@@ -58,18 +57,7 @@ def maybe_damaged(data):
     return [damaged(data, chance) if chance.random() < 0.4 else data]
 
 
-def decode_frames(data):
-    decoder, found, cut = frames.Decoder(), [], chance.randrange(len(data) + 1)
-    decoder.lift_limits()
-    for part in data[:cut], data[cut:]:
-        decoder.room()[: len(part)] = part
-        decoder.advance(len(part))
-        found += [*decoder.values(), decoder.unfinished]
-    return found
-
-
 ARGUMENTS = {
-    decode_frames: lambda: maybe_damaged(frames.encode(value(chance.randrange(7))) + frames.encode(value(1))),
     operations.decode_operation: lambda: maybe_damaged(
         codec.pack(["machine", bytes(16), 7, [value(3)] * chance.randrange(3)])
     ),

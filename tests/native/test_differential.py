@@ -12,8 +12,6 @@ import pytest
 from raftcluster import native
 from tests import checkout
 from tests.helpers import SEED
-from tests.native.guards import IN_C
-from tests.simulation.profiles import PROFILES
 
 SCALE = int(os.environ.get("SCALE", "1"))
 
@@ -67,26 +65,9 @@ def test_functions_have_equal_results_and_errors():
     assert set(calls.values()) == {5_000 * SCALE}
 
 
-def test_simulated_clusters_send_equal_messages():
-    assert len(list(common_lines("tests.native.entries", SEED, 2 * SCALE))) == 2 * SCALE * len(PROFILES)
-
-
-def test_damaged_messages_have_equal_effects():
-    kinds = Counter(line.split()[0] for line in common_lines("tests.native.messages", SEED, 60 * SCALE))
-    print(kinds)
-    assert kinds["message"] > kinds["refused"] > 100 * SCALE
-
-
-def test_the_simulation_misses_each_guard_of_the_extension():
-    with start("on", "-m", "tests.native.guards") as mutation:
-        found = dict(line.rstrip().split(" ", 1) for line in mutation.stdout)
-    print(found)
-    assert [guard for guard, killer in found.items() if killer != "None"] == IN_C != []
-
-
-def test_the_log_and_the_links_keep_their_contracts_in_python(tmp_path):
-    """The other tests run with the extension, and these parts have no transcript to compare."""
-    files = ["contract/test_links_contract", "unit/test_storage_log", "unit/test_storage_log_faults"]
+def test_the_log_keeps_its_contract_in_python(tmp_path):
+    """The other tests run with the extension, and this part has no transcript to compare."""
+    files = ["unit/test_storage_log", "unit/test_storage_log_faults"]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"]
     with start("off", "-m", "pytest", *options, *(f"tests/{each}.py" for each in files)) as tests:
         print(tests.stdout.read())
