@@ -117,6 +117,13 @@ class Guard:
     def is_on(self, guard: str) -> bool:
         return guard not in self._disabled
 
+    def may_campaign(self) -> bool:
+        """True if an election needs no pre-vote: the leader has asked for it."""
+        return self.election.transfer_term == self._engine.term or not self.is_on("pre_vote")
+
+    def start_pre_vote(self) -> bool:
+        return self.election.start_pre_vote()
+
     # ---- messages of the engine
 
     def on_engine_message(self, peer: str, message: Message) -> None:

@@ -36,7 +36,7 @@ import time
 import zlib
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from raftcluster import failpoints
 from raftcluster.consensus import operations, voter_set
@@ -45,9 +45,6 @@ from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.errors import Refusal
 from raftcluster.storage.ports import Entry
-
-if TYPE_CHECKING:
-    from raftcluster.consensus.guard import Guard
 
 NEVER = float("inf")
 VERSIONS = ("0.3.16", "0.3.17")
@@ -176,6 +173,18 @@ class EnginePeer(_PackageNode):  # type: ignore[misc]
         return bool(self.id < other.id)
 
 
+class EngineGuard(Protocol):
+    """What the engine asks of `guard.Guard`."""
+
+    linked: set[str]
+
+    def is_on(self, guard: str) -> bool: ...
+    def may_campaign(self) -> bool: ...
+    def on_engine_message(self, peer: str, message: Message) -> None: ...
+    def on_appends_sent(self) -> None: ...
+    def start_pre_vote(self) -> bool: ...
+
+
 class _Transport:
     """The engine's transport: passes its messages to the guard. The engine manages no connections."""
 
@@ -202,7 +211,7 @@ class Engine(_SyncObj):  # type: ignore[misc]
     and raises only to stop the node; `may_apply` is false while there is no room for another one.
     """
 
-    guard: Guard
+    guard: EngineGuard
     """Set by the guard itself, which is made after the engine."""
 
     def __init__(
@@ -386,11 +395,11 @@ class Engine(_SyncObj):  # type: ignore[misc]
             return False, deadline
         if guard.is_on("only_voters") and self.me not in self.journal.voters():
             return False, now + self.conf.raftMaxTimeout
-        if campaign or guard.election.transfer_term == self.term or not guard.is_on("pre_vote"):
+        if campaign or guard.may_campaign():
             return True, deadline
         deadline = now + self._SyncObj__generateRaftTimeout()
         self._SyncObj__raftLeader = None  # it was not heard for an election time-out
-        return guard.election.start_pre_vote(), deadline
+        return guard.start_pre_vote(), deadline
 
     def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
         timeout = self._random.uniform(self._election_min, self._election_max)
