@@ -32,7 +32,7 @@ from benchmarks.load import sender_word
 from raftcluster import Node, Service, Worker
 from raftcluster.consensus import ports, replica
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.machines.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict
 from tests.helpers import eventually
 
 RECIPIENT = "recipient@example.test"

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from raftcluster import Node
-from raftcluster.machines.greylist.lists.api import GreylistLists
+from raftcluster.greylist.lists.api import GreylistLists
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from tests.clusters import Cluster
 from tests.local_host import LocalHost

@@ -42,7 +42,16 @@ from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.migration import Migration
 
 if TYPE_CHECKING:
+    from raftcluster.apis.config.api import Config
+    from raftcluster.apis.leases.api import Leases
+    from raftcluster.apis.leases.holder import Lease
+    from raftcluster.apis.notifications.api import Notifications
+    from raftcluster.apis.quarantine.api import Quarantine
+    from raftcluster.apis.quarantine.delivery import SmtpDelivery
     from raftcluster.consensus.pysyncobj_adapter import ENGINE_VERSION
+    from raftcluster.greylist.api import Greylist
+    from raftcluster.greylist.predecessors.move import move_in
+    from raftcluster.greylist.verdict import Verdict
     from raftcluster.hosts.deployment import (
         Artefact,
         Pushed,
@@ -73,17 +82,8 @@ if TYPE_CHECKING:
     from raftcluster.lifecycle.destruction import bury
     from raftcluster.lifecycle.rejoin import rejoin
     from raftcluster.lifecycle.scrub import scrub, verify_config
-    from raftcluster.machines.config.api import Config
-    from raftcluster.machines.greylist.api import Greylist
-    from raftcluster.machines.greylist.predecessors.move import move_in
-    from raftcluster.machines.greylist.verdict import Verdict
-    from raftcluster.machines.leases.api import Leases
-    from raftcluster.machines.leases.holder import Lease
     from raftcluster.machines.leases.machine import LeaseHeld, LeaseLost
-    from raftcluster.machines.notifications.api import Notifications
     from raftcluster.machines.notifications.machine import Notification
-    from raftcluster.machines.quarantine.api import Quarantine
-    from raftcluster.machines.quarantine.delivery import SmtpDelivery
     from raftcluster.machines.quarantine.envelope import Envelope
     from raftcluster.membership.address_change import readdress
     from raftcluster.native import EXTENSION_STATE
@@ -216,17 +216,17 @@ _HOMES: Final = {
     "raftcluster.lifecycle.destruction": "bury",
     "raftcluster.lifecycle.rejoin": "rejoin",
     "raftcluster.lifecycle.scrub": "scrub verify_config",
-    "raftcluster.machines.config.api": "Config",
-    "raftcluster.machines.greylist.api": "Greylist",
-    "raftcluster.machines.greylist.predecessors.move": "move_in",
-    "raftcluster.machines.greylist.verdict": "Verdict",
-    "raftcluster.machines.leases.api": "Leases",
-    "raftcluster.machines.leases.holder": "Lease",
+    "raftcluster.apis.config.api": "Config",
+    "raftcluster.greylist.api": "Greylist",
+    "raftcluster.greylist.predecessors.move": "move_in",
+    "raftcluster.greylist.verdict": "Verdict",
+    "raftcluster.apis.leases.api": "Leases",
+    "raftcluster.apis.leases.holder": "Lease",
     "raftcluster.machines.leases.machine": "LeaseHeld LeaseLost",
-    "raftcluster.machines.notifications.api": "Notifications",
+    "raftcluster.apis.notifications.api": "Notifications",
     "raftcluster.machines.notifications.machine": "Notification",
-    "raftcluster.machines.quarantine.api": "Quarantine",
-    "raftcluster.machines.quarantine.delivery": "SmtpDelivery",
+    "raftcluster.apis.quarantine.api": "Quarantine",
+    "raftcluster.apis.quarantine.delivery": "SmtpDelivery",
     "raftcluster.machines.quarantine.envelope": "Envelope",
     "raftcluster.membership.address_change": "readdress",
     "raftcluster.node.mail_logs": "read_logs",

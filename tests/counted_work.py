@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.machines.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.transport.link import Link
 from tests.clusters import Cluster
 from tests.helpers import eventually

@@ -36,19 +36,22 @@ PACKAGES = {
     "transport": "",
     "consensus": "storage transport",
     "machines": "",
-    "records": "consensus machines storage transport",
+    "greylist": "machines",
+    "apis": "machines",
+    "records": "apis consensus greylist machines storage transport",
     "membership": "records storage transport",
     "hosts": "storage transport",
-    "lifecycle": "consensus hosts machines membership records storage transport",
-    "node": "consensus hosts lifecycle machines membership records storage transport",
-    "server": "lifecycle machines node transport",
+    "lifecycle": "apis consensus hosts machines membership records storage transport",
+    "node": "apis consensus greylist hosts lifecycle machines membership records storage transport",
+    "server": "apis greylist lifecycle machines node transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""
 CLI_IMPORTS = ("raftcluster", "raftcluster.arguments", "raftcluster.errors", "raftcluster.server.client")
 """The command line uses the public API only."""
 
-DETERMINISTIC = ("machine", "rules")
-"""Files whose results must be equal on every node, with all files of their own package that they use."""
+MACHINES = "raftcluster.machines."
+MEMBERS_MACHINE = "raftcluster.membership.machine"
+"""Results must be equal on every node: those of all files in `machines`, and of this one with all that it uses of its package."""
 DETERMINISTIC_PACKAGES = (
     "raftcluster.machines.config",
     "raftcluster.machines.greylist",
@@ -58,25 +61,27 @@ DETERMINISTIC_PACKAGES = (
     "raftcluster.membership",
 )
 
-SHARED_BY_MACHINES = ("common", "stream", "trail")
-"""Modules of `machines` that all state machines use; otherwise these know nothing of one another."""
+SHARED_BY_APIS = "raftcluster.apis.stream"
+"""Otherwise a package in `apis` knows only the state machine of its name."""
+IMPORTERS = "raftcluster.greylist.predecessors."
+"""No check of mail uses them."""
 
 OWNERS = {
     "click": "raftcluster.cli.",
-    "dns": "raftcluster.hosts.discovery.dns_records raftcluster.machines.greylist.lookups.resolver",
+    "dns": "raftcluster.hosts.discovery.dns_records raftcluster.greylist.lookups.resolver",
     "cryptography": "raftcluster.transport.certificates",
     "lmdb": "raftcluster.storage.environment",
     "msgpack": "raftcluster.codec",
-    "msgspec": "raftcluster.machines.config.typed_settings",
+    "msgspec": "raftcluster.apis.config.typed_settings",
     "prometheus_client": "raftcluster.server.web.metrics",
-    "publicsuffixlist": "raftcluster.machines.greylist.client_names",
-    "pydantic": "raftcluster.machines.config.typed_settings",
-    "re2": "raftcluster.machines.greylist.lists.expressions",
+    "publicsuffixlist": "raftcluster.greylist.client_names",
+    "pydantic": "raftcluster.apis.config.typed_settings",
+    "re2": "raftcluster.greylist.lists.expressions",
     "rich": "raftcluster.cli.",
     "socket": "raftcluster.transport.sockets raftcluster.records.events.system_log"
     " raftcluster.server.policy.batch_io raftcluster.server.policy.listeners raftcluster.server.policy.poller"
-    " raftcluster.machines.greylist.lists.networks",  # only to convert addresses
-    "spftrace": "raftcluster.machines.greylist.lookups.spf",
+    " raftcluster.greylist.lists.networks",  # only to convert addresses
+    "spftrace": "raftcluster.greylist.lookups.spf",
     "ssl": "raftcluster.transport.tls",
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",
 }
@@ -167,14 +172,16 @@ def _package_offences(module: str, target: str, deterministic: bool) -> Iterator
     elif package == "cli":
         if other != "cli" and target not in CLI_IMPORTS:
             yield f"cli imports {target}"
-    elif deterministic and (_state_machine(module) != _state_machine(target) or target.endswith(".api")):
+    elif deterministic and _state_machine(module) != _state_machine(target):
         yield f"a state machine imports {target}"
     elif other is None:
         if target == "raftcluster":
             yield f"{package} imports raftcluster"
-    elif package == other == "machines":
-        if target.split(".")[2] not in (module.split(".")[2], *SHARED_BY_MACHINES):
-            yield f"{module.split('.')[2]} imports {target}"
+    elif _within(target, IMPORTERS) and not _within(module, IMPORTERS):
+        yield f"{package} imports the importer {target}"
+    elif package in ("apis", "greylist") and other in ("apis", "machines") and target != SHARED_BY_APIS:
+        if target.split(".")[2:3] != [own := module.split(".")[2] if package == "apis" else package]:
+            yield f"{own} imports {target}"
     elif package != other and other not in PACKAGES[package].split():
         yield f"{package} imports {target}"
 
@@ -191,14 +198,15 @@ def _state_machine(module: str) -> str | None:
 
 
 def _deterministic(used: Mapping[str, list[Import]]) -> set[str]:
-    """Modules named `machine` or `rules`, and what they use of their own package, at any depth."""
+    """The modules of `machines`, and what the members' machine uses of its own package, at any depth."""
     found: set[str] = set()
-    queue = [each for each in used if _state_machine(each) and each.rpartition(".")[2] in DETERMINISTIC]
+    queue = [each for each in used if _within(each, MACHINES) or each == MEMBERS_MACHINE]
     while queue:
         module = queue.pop()
         if module not in found:
             found.add(module)
-            queue += [each.module for each in used[module] if _state_machine(each.module) == _state_machine(module)]
+            own = _state_machine(module)
+            queue += [each.module for each in used[module] if own and _state_machine(each.module) == own]
     return found
 
 

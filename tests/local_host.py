@@ -73,7 +73,7 @@ class LocalTables:
 
 
 class MemoryRows:
-    """`raftcluster.machines.config.local_keys.LocalRows`, in memory."""
+    """`raftcluster.apis.config.local_keys.LocalRows`, in memory."""
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}

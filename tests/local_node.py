@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import threading
 
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.leases.api import Leases
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.greylist.api import Greylist
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import ConfigMachine
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.leases.api import Leases
 from raftcluster.machines.leases.machine import LeaseMachine
-from raftcluster.machines.notifications.api import Notifications
 from raftcluster.machines.notifications.machine import NotificationsMachine
-from raftcluster.machines.quarantine.api import Quarantine
 from raftcluster.machines.quarantine.machine import QuarantineMachine
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs

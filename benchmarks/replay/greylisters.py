@@ -17,7 +17,7 @@ import raftcluster
 from benchmarks.replay.delivery import Ask
 from benchmarks.replay.traffic import MailDay
 from raftcluster import limits
-from raftcluster.machines.greylist import allowed_clients
+from raftcluster.greylist import allowed_clients
 from raftcluster.server.service import Service
 from tests.children import Child
 from tests.helpers import eventually, free_ports

@@ -16,10 +16,10 @@ from functools import lru_cache
 from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.machines.greylist.addresses import plain_address
+from raftcluster.greylist.addresses import plain_address
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, normal_recipient, normal_sender
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.native import FieldsInC, in_c
 from raftcluster.records.maillog.entry import cut
 

@@ -12,10 +12,10 @@ from heapq import merge
 from itertools import groupby, islice
 from operator import attrgetter
 
+from raftcluster.apis.config.history import list_changes
 from raftcluster.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.machines import trail
-from raftcluster.machines.config.history import list_changes
 from raftcluster.machines.greylist.lists.machine import ListChange, read_revision
 from raftcluster.machines.greylist.lists.machine import read_changes as read_list_changes
 from raftcluster.machines.greylist.machine import RecordsAct, read_acts, read_settings_history

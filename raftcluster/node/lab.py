@@ -6,7 +6,7 @@ import threading
 
 from raftcluster import limits
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist.api import Greylist
 
 
 def set_lab(greylist: Greylist, author: str, ending: threading.Event) -> None:

@@ -20,6 +20,10 @@ from typing import Any, TypedDict, TypeVar, Unpack
 
 from raftcluster import limits
 from raftcluster.aio import twin
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.leases.api import Leases
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.arguments import to_names
 from raftcluster.codec import Value
 from raftcluster.consensus import messages, pysyncobj_adapter, snapshots
@@ -28,6 +32,9 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import DataVersion, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.feature_gate import BY_DEFAULT, FeatureGate
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lookups.nameservers import Nameservers
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import PRODUCT, Completion, Consistency
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import artefact, installed_software
@@ -41,15 +48,8 @@ from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.machine import ReadTables, StateMachine
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.rules import override
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.lookups.nameservers import Nameservers
-from raftcluster.machines.greylist.verdict import Verdict
-from raftcluster.machines.leases.api import Leases
-from raftcluster.machines.notifications.api import Notifications
-from raftcluster.machines.quarantine.api import Quarantine
 from raftcluster.membership import address_change, cleanup, creation
 from raftcluster.membership.admission import Admission
 from raftcluster.membership.api import Members, Tokens, administer

@@ -16,29 +16,29 @@ from typing import Any, Final, TypeVar
 
 from raftcluster import limits
 from raftcluster.aio import AsyncIteration, Iteration, twin
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.config.local_keys import LocalConfig
+from raftcluster.apis.config.reconciler import Versions, read_changed
+from raftcluster.apis.config.typed_settings import read_values, register_schema
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.quarantine.api import Quarantine
+from raftcluster.apis.stream import ConsumerCursor
 from raftcluster.arguments import check_deadline
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.correspondents import Correspondents
+from raftcluster.greylist.lists import file_import
+from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.postfix_log import read_outgoing
+from raftcluster.greylist.record_file import Format, exported, loaded
+from raftcluster.greylist.records_api import Records
 from raftcluster.host import Consistency
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machine import ReadTables
-from raftcluster.machines.config.api import Config
-from raftcluster.machines.config.local_keys import LocalConfig
-from raftcluster.machines.config.reconciler import Versions, read_changed
 from raftcluster.machines.config.rules import check_prefix, override
-from raftcluster.machines.config.typed_settings import read_values, register_schema
-from raftcluster.machines.greylist.api import Greylist
-from raftcluster.machines.greylist.correspondents import Correspondents
-from raftcluster.machines.greylist.lists import file_import
-from raftcluster.machines.greylist.lists.api import GreylistLists
-from raftcluster.machines.greylist.postfix_log import read_outgoing
-from raftcluster.machines.greylist.record_file import Format, exported, loaded
-from raftcluster.machines.greylist.records_api import Records
 from raftcluster.machines.leases import machine as lease
-from raftcluster.machines.notifications.api import Notifications
-from raftcluster.machines.quarantine.api import Quarantine
 from raftcluster.machines.quarantine.envelope import Envelope
-from raftcluster.machines.stream import ConsumerCursor
 from raftcluster.server.calls import ApiPart, Call, Resumption, call, declared, listed, register, stream
 from raftcluster.server.node_client import NodeClient
 from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration

@@ -39,9 +39,9 @@ from raftcluster.errors import (
     Rejected,
     Unavailable,
 )
+from raftcluster.greylist.reply import to_format
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Consistency
-from raftcluster.machines.greylist.reply import to_format
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.machines.leases import machine as lease
 from raftcluster.request_ids import once
 from raftcluster.server import access

@@ -20,10 +20,10 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from raftcluster import limits
+from raftcluster.apis.leases.api import Leases
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.lifecycle.backup.file import save, verify
-from raftcluster.machines.leases.api import Leases
 from raftcluster.server.access import choose_socket
 from raftcluster.server.api import Items, NodeApi
 from raftcluster.server.calls import ApiPart, Call, call, declared, register, stream

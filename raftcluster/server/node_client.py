@@ -6,6 +6,7 @@ import os
 from abc import ABC, abstractmethod
 from typing import Final
 
+from raftcluster.apis.stream import FellBehind
 from raftcluster.arguments import invalid
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
@@ -13,7 +14,6 @@ from raftcluster.machines.common import by_code
 from raftcluster.machines.config.rules import KINDS as CONFIG_KINDS
 from raftcluster.machines.leases.machine import LeaseHeld, LeaseLost
 from raftcluster.machines.quarantine.machine import KINDS as QUARANTINE_KINDS
-from raftcluster.machines.stream import FellBehind
 from raftcluster.request_ids import ID_BYTES, request_id
 from raftcluster.server.calls import CALLS, Call
 from raftcluster.server.node_connection import NodeConnection, OutgoingCall

@@ -24,17 +24,17 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster import limits
+from raftcluster.apis.leases.api import Leases
 from raftcluster.arguments import check_deadline, invalid
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Rejected, Unavailable
+from raftcluster.greylist.api import check_types
+from raftcluster.greylist.decider import CANNOT_DECIDE
+from raftcluster.greylist.reply import to_reply
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Completion
-from raftcluster.machines.greylist.api import check_types
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.decider import CANNOT_DECIDE
-from raftcluster.machines.greylist.reply import to_reply
 from raftcluster.machines.greylist.rules import DEFER, PASS
-from raftcluster.machines.greylist.verdict import Verdict
-from raftcluster.machines.leases.api import Leases
 from raftcluster.server.api import NodeApi, RemoteGreylist
 from raftcluster.server.calls import Call
 from raftcluster.server.node_connection import NodeConnection, OutgoingCall

@@ -9,12 +9,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.aio import twin
+from raftcluster.apis.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
+from raftcluster.apis.config.typed_settings import TypedSettings
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.host import Consistency
-from raftcluster.machines.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
 from raftcluster.machines.config.rules import check_prefix
-from raftcluster.machines.config.typed_settings import TypedSettings
 from raftcluster.server.api import RemoteConfig
 from raftcluster.server.node_client import NodeClient
 

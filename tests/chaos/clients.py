@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 from raftcluster import Envelope, Node, limits
 from raftcluster.aio import Iteration
+from raftcluster.apis.leases.holder import Lease
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageRefusal, Unavailable
-from raftcluster.machines.leases.holder import Lease
 from raftcluster.machines.leases.machine import LeaseLost
 from raftcluster.machines.notifications.machine import Notification
 from raftcluster.machines.quarantine.machine import DeliveryFailed

@@ -45,8 +45,8 @@ from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError, StorageFailed
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Consistency
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.membership.keystore import Keystore
 from raftcluster.node.node import READY_SECONDS
 from raftcluster.storage.digest import digest

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster import Rejected
-from raftcluster.machines.greylist.predecessors import redis_db
+from raftcluster.greylist.predecessors import redis_db
 from tests.children import Child
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode

@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from raftcluster.machines.greylist import allowed_clients
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import allowed_clients
+from raftcluster.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.server.policy.server import PolicyServer

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster import limits
-from raftcluster.machines.config.local_keys import LocalConfig
+from raftcluster.apis.config.local_keys import LocalConfig
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.records.maillog.api import MailLog
 from tests.e2e.rsyslog import Rsyslog
 from tests.helpers import eventually

@@ -17,7 +17,7 @@ from raftcluster.arguments import to_seconds
 from raftcluster.cli import output
 from raftcluster.cli.common import Time
 from raftcluster.cli.main import main
-from raftcluster.machines.greylist.reply import to_format, to_reply
+from raftcluster.greylist.reply import to_format, to_reply
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient, request
 from tests.zones import BERLIN, zone

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 import trustme
 
+from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
-from raftcluster.machines.config.local_keys import LocalConfig
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.records.maillog import exporter, files, target, writer
 from raftcluster.records.maillog.api import MailLog
 from raftcluster.transport.outbound import Outbound

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected, Unavailable
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Completion
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.server.policy.server import PolicyServer, parse_listen
 from tests.helpers import eventually
 from tests.local_host import LocalHost

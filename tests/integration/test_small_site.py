@@ -15,7 +15,7 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected
-from raftcluster.machines.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict
 from tests.clusters import Cluster, joined
 from tests.helpers import eventually, free_ports
 

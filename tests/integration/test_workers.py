@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from raftcluster import codec, limits
+from raftcluster.apis.stream import FellBehind
 from raftcluster.errors import (
     AddressInUse,
     FrameError,
@@ -29,11 +30,10 @@ from raftcluster.errors import (
     Rejected,
     Unavailable,
 )
-from raftcluster.machines.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.leases.machine import LeaseHeld
 from raftcluster.machines.quarantine.envelope import Envelope
 from raftcluster.machines.quarantine.machine import AlreadyDelivered, UnknownMessage
-from raftcluster.machines.stream import FellBehind
 from raftcluster.server import protocol
 from raftcluster.server.call_server import WorkerServer
 from raftcluster.server.client_connection import ClientConnection

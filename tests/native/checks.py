@@ -18,10 +18,10 @@ from raftcluster.consensus import operations
 from raftcluster.consensus.applier import Applier
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.feature_gate import FEATURE_OF, FeatureGate
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lookups.facts import DnsFacts, SpfResult
+from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.lifecycle.builtin_machines import all_machines
-from raftcluster.machines.greylist.api import Greylist
-from raftcluster.machines.greylist.lookups.facts import DnsFacts, SpfResult
-from raftcluster.machines.greylist.lookups.nameservers import Nameservers
 from raftcluster.node.activity import Activity
 from raftcluster.storage.runs import RunBounds
 from raftcluster.storage.tables import LmdbTableStore

@@ -6,7 +6,8 @@ from random import Random
 from raftcluster import codec
 from raftcluster.consensus import operations
 from raftcluster.errors import RaftclusterError
-from raftcluster.machines.greylist import addresses, rules
+from raftcluster.greylist import addresses
+from raftcluster.machines.greylist import rules
 from raftcluster.storage import runs
 from tests.native.checks import damaged
 

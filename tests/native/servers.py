@@ -6,7 +6,8 @@ from contextlib import ExitStack, suppress
 
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError
-from raftcluster.machines.greylist import addresses, rules
+from raftcluster.greylist import addresses
+from raftcluster.machines.greylist import rules
 from raftcluster.server import protocol as calls
 from raftcluster.server.policy import batch_io, protocol
 from tests.native.checks import damaged

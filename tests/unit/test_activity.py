@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from raftcluster import codec, limits
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.node.activity import Activity, waiting_senders
 
 NEW, PASSED = Verdict("defer", "new", 300, 0, None, False, ""), Verdict("pass", "waited", 0, 0, None, False, "")

@@ -11,16 +11,16 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.aio import twin
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.leases.api import Leases
+from raftcluster.apis.leases.holder import Lease
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.errors import Rejected
-from raftcluster.machines.config.api import Config
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.records_api import Records
 from raftcluster.machines.config.machine import ConfigMachine
-from raftcluster.machines.greylist.api import Greylist
-from raftcluster.machines.greylist.lists.api import GreylistLists
-from raftcluster.machines.greylist.records_api import Records
-from raftcluster.machines.leases.api import Leases
-from raftcluster.machines.leases.holder import Lease
-from raftcluster.machines.notifications.api import Notifications
-from raftcluster.machines.quarantine.api import Quarantine
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from tests.local_host import LocalHost, MemoryRows

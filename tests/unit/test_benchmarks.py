@@ -9,7 +9,7 @@ from benchmarks import targets
 from benchmarks.load import Cell, Row, Sample, Window, quantiles, sender_word
 from benchmarks.report import ratios
 from benchmarks.rounds import Plan, Rounds
-from raftcluster.machines.greylist.addresses import service_of
+from raftcluster.greylist.addresses import service_of
 from raftcluster.machines.greylist.rules import normal_sender
 
 

@@ -12,13 +12,13 @@ import pytest
 
 from raftcluster import limits
 from raftcluster.aio import AsyncIteration, Iteration
+from raftcluster.apis import stream
+from raftcluster.apis.config import history
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.stream import FellBehind, StreamCursor
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.machines import stream
-from raftcluster.machines.config import history
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import ConfigMachine, ConfigVersion
 from raftcluster.machines.config.rules import CyclicValue, Forgotten, NodeLocal, RevisionMismatch, ValueTooLarge
-from raftcluster.machines.stream import FellBehind, StreamCursor
 from tests.helpers import eventually
 from tests.local_host import LocalHost, MemoryRows
 

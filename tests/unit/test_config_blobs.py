@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import codec, limits
+from raftcluster.apis.config.api import Config
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.machines.common import STATE
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.blobs import BLOBS, PARTS, UPLOADING, UPLOADS, parts_of
 from raftcluster.machines.config.machine import ConfigMachine
 from raftcluster.machines.config.rules import CyclicValue, InvalidValue, RevisionMismatch, ValueTooLarge

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import codec, limits
+from raftcluster.apis.config import history
+from raftcluster.apis.config.api import Config
 from raftcluster.machines.common import NUMBER
-from raftcluster.machines.config import history
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.machines.config.machine import CHANGES, HEAD, HISTORY, KEPT, VALUES, ConfigMachine, digest_of
 from tests.local_host import LocalHost, LocalTables, MemoryRows

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from raftcluster import limits
+from raftcluster.apis.config import reconciler
+from raftcluster.apis.config.api import Config
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.machines.config import reconciler
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import ConfigMachine
 from tests.helpers import eventually, no_more_threads
 from tests.local_host import LocalHost, MemoryRows

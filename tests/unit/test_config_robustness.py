@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 
 from raftcluster import codec, limits
+from raftcluster.apis.config.api import Config
 from raftcluster.errors import FrameError, Rejected, Unavailable
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import VALUES, ConfigMachine
 from raftcluster.machines.config.rules import InvalidValue, RevisionMismatch, ValueTooLarge, canonical
 from raftcluster.machines.config.schema import Validation, check_document, check_setting

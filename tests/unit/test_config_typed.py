@@ -8,8 +8,8 @@ import msgspec
 import pydantic
 import pytest
 
+from raftcluster.apis.config.api import Config
 from raftcluster.errors import Rejected
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import ConfigMachine
 from raftcluster.machines.config.rules import InvalidValue
 from raftcluster.machines.config.schema import Validation, check_document, check_setting

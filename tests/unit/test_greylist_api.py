@@ -9,14 +9,14 @@ import pytest
 
 from raftcluster.errors import NotRunning, OutcomeUnknown, RaftclusterError, Rejected, StorageFailed, Unavailable
 from raftcluster.feature_gate import FEATURE_OF
-from raftcluster.machines.greylist import decider
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import decider
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.request import CheckRequest
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import ANSWERED, HEAD, Mail
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine, read_totals
-from raftcluster.machines.greylist.request import CheckRequest
 from raftcluster.machines.greylist.settings import ANY_DELAY, SHORT_DELAY, Settings, SettingsRevision
-from raftcluster.machines.greylist.verdict import Verdict
 from tests.local_host import LocalHost
 
 DELAY, WINDOW, LIFE = Settings().waits()

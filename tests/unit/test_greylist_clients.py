@@ -10,8 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import Unavailable
-from raftcluster.machines.greylist import allowed_clients, clients
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import allowed_clients
+from raftcluster.greylist.api import Greylist
+from raftcluster.machines.greylist import clients
 from raftcluster.machines.greylist.clients import (
     ALLOWED,
     CLIENTS,

@@ -18,11 +18,11 @@ import spftrace.evaluator
 
 from raftcluster import limits
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.machines.greylist import exemptions
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import exemptions
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lookups.nameservers import VARIABLE, Nameservers
+from raftcluster.greylist.lookups.resolver import CachingResolver
 from raftcluster.machines.greylist.lists.machine import ListsMachine
-from raftcluster.machines.greylist.lookups.nameservers import VARIABLE, Nameservers
-from raftcluster.machines.greylist.lookups.resolver import CachingResolver
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.machines.greylist.settings import Settings
 from tests.helpers import eventually

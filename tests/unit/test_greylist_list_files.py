@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from raftcluster import codec, limits
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.feature_gate import FeatureGate
-from raftcluster.machines.greylist.lists.api import GreylistLists
-from raftcluster.machines.greylist.lists.expressions import required_ending
-from raftcluster.machines.greylist.lists.file_syntax import ABOUT, parse
+from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.lists.expressions import required_ending
+from raftcluster.greylist.lists.file_syntax import ABOUT, parse
+from raftcluster.greylist.lists.networks import by_prefix, is_plain_network
+from raftcluster.greylist.lists.patterns import is_match, to_pattern
 from raftcluster.machines.greylist.lists.machine import FEATURE, ListsMachine
-from raftcluster.machines.greylist.lists.networks import by_prefix, is_plain_network
-from raftcluster.machines.greylist.lists.patterns import is_match, to_pattern
 from tests.local_host import LocalHost, LocalTables
 
 TAKEN = [

@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lists.explanation import match_entry
+from raftcluster.greylist.lists.index import ListIndex
+from raftcluster.greylist.lists.patterns import to_pattern
 from raftcluster.machines.greylist.lists import machine as machine_of_lists
-from raftcluster.machines.greylist.lists.explanation import match_entry
-from raftcluster.machines.greylist.lists.index import ListIndex
 from raftcluster.machines.greylist.lists.machine import ListsMachine
-from raftcluster.machines.greylist.lists.patterns import to_pattern
 from raftcluster.machines.greylist.lists.rules import EFFECTS, KINDS, OPTS, ListEntry, ListQuery, normal_pattern
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.machines.greylist.rules import normal_recipient, normal_sender
@@ -272,7 +272,7 @@ def test_another_nodes_change_is_seen_when_it_is_applied(host: LocalHost, greyli
 def test_an_entry_ends_when_its_time_is_over(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcluster.machines.greylist.lists.api.CLOCK_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.greylist.lists.api.CLOCK_SECONDS", 0.0)
     greylist.lists.add("allow", "client", "192.0.2.7", lifetime=60, comment="only now")
     host.now += 59_999
     assert reason(greylist) == "allowed"

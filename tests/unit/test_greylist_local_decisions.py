@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Removed, StorageFailed, StorageFull, Unavailable
-from raftcluster.machines.greylist import decider, local_decisions
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import decider, local_decisions
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine, read_record
 from raftcluster.machines.greylist.record import Record
 from raftcluster.machines.greylist.settings import Settings
-from raftcluster.machines.greylist.verdict import Verdict
 from tests.helpers import eventually, no_more_threads
 from tests.local_host import LocalHost, MemoryRows
 

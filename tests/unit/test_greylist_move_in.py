@@ -13,10 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import Rejected, move_in
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.predecessors import berkeley_db, main_cf, postgrey_options, sql_dump
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.greylist.predecessors import berkeley_db, main_cf, postgrey_options, sql_dump
 from tests.local_host import LocalHost
 
 RECORDED = Path(__file__).parent.parent / "predecessors"

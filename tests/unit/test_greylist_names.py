@@ -7,10 +7,10 @@ from io import BytesIO
 
 import pytest
 
-from raftcluster.machines.greylist import postfix_log
-from raftcluster.machines.greylist.addresses import mailbox_of, plain_address, service_of, simple_sender
-from raftcluster.machines.greylist.client_names import is_dial_up, pool_of
-from raftcluster.machines.greylist.postfix_log import read_outgoing
+from raftcluster.greylist import postfix_log
+from raftcluster.greylist.addresses import mailbox_of, plain_address, service_of, simple_sender
+from raftcluster.greylist.client_names import is_dial_up, pool_of
+from raftcluster.greylist.postfix_log import read_outgoing
 from raftcluster.machines.greylist.rules import normal_sender
 
 SEED = 1

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import pytest
 
-from raftcluster.machines.greylist import allowed_clients
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import allowed_clients
+from raftcluster.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine, read_record_count
 from tests.local_host import LocalHost, MemoryRows

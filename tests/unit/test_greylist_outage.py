@@ -15,12 +15,12 @@ import pytest
 from raftcluster import limits
 from raftcluster.consensus.outage import OutageWatch
 from raftcluster.errors import Unavailable
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.decider import LEAST_SECONDS
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Outage
-from raftcluster.machines.greylist.api import Greylist
-from raftcluster.machines.greylist.decider import LEAST_SECONDS
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.storage.local import LocalStore
 from tests.local_host import LocalHost
 

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from raftcluster import codec, limits
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.machines.greylist import record_file, records_api, tombstones
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import record_file, records_api
+from raftcluster.greylist.api import Greylist
+from raftcluster.machines.greylist import tombstones
 from raftcluster.machines.greylist.check import command as check_command
 from raftcluster.machines.greylist.clients import CLIENTS, read_client
 from raftcluster.machines.greylist.expiry import EXPIRY, RECORDS

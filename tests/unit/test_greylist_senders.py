@@ -10,12 +10,12 @@ import pytest
 from raftcluster.codec import pack
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.feature_gate import FeatureGate
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.request import CheckRequest
 from raftcluster.machines.greylist import aliases, check
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.check import CheckOutcome, Mail
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.greylist.request import CheckRequest
 from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 from tests.helpers import eventually
 from tests.local_host import LocalHost, LocalTables, MemoryRows

@@ -12,8 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, Unavailable
-from raftcluster.machines.greylist import local_decisions
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist import local_decisions
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.clients import ALLOWED, ClientRecord, client_key
 from raftcluster.machines.greylist.clients import CLIENTS as CLIENT_ROWS
 from raftcluster.machines.greylist.expiry import EXPIRY, RECORDS
@@ -21,7 +22,6 @@ from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine, read_record
 from raftcluster.machines.greylist.record import NODES_MAX, Record
 from raftcluster.machines.greylist.settings import Settings
-from raftcluster.machines.greylist.verdict import Verdict
 from tests.helpers import eventually
 from tests.local_host import LocalHost, MemoryRows
 

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 from raftcluster import limits
+from raftcluster.apis.leases.api import Leases
+from raftcluster.apis.leases.holder import Lease
 from raftcluster.errors import Rejected, StorageFailed, Unavailable
-from raftcluster.machines.leases.api import Leases
-from raftcluster.machines.leases.holder import Lease
 from raftcluster.machines.leases.machine import LeaseHeld, LeaseLost, LeaseMachine
 from tests.helpers import eventually, no_more_threads
 from tests.local_host import LocalHost

@@ -12,8 +12,8 @@ import pytest
 
 from raftcluster import limits
 from raftcluster.errors import Rejected
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.records.maillog import files
 from raftcluster.records.maillog.entry import Decision, MailLogEntry, cut, parse, sequence_of
 from raftcluster.records.maillog.files import Appender

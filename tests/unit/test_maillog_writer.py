@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from raftcluster import limits
+from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
-from raftcluster.machines.config.local_keys import LocalConfig
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.node.mail_logs import MailLogs
 from raftcluster.records.maillog import files, writer
 from raftcluster.records.maillog.api import MailLog

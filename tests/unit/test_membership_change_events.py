@@ -13,8 +13,8 @@ import pytest
 from raftcluster import limits
 from raftcluster.codec import unpack
 from raftcluster.errors import StorageFailed
+from raftcluster.greylist.api import Greylist
 from raftcluster.machines.config.machine import ConfigMachine
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.machines.quarantine.envelope import Envelope

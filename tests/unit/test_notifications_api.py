@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster import limits
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.stream import FellBehind
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.machines.notifications.api import Notifications
 from raftcluster.machines.notifications.machine import NotificationsMachine, read_cursor
-from raftcluster.machines.stream import FellBehind
 from tests.helpers import eventually
 from tests.local_host import LocalHost
 

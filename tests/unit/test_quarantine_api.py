@@ -14,8 +14,8 @@ from typing import Any, BinaryIO
 import pytest
 
 from raftcluster import codec, limits
+from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
-from raftcluster.machines.quarantine.api import Quarantine
 from raftcluster.machines.quarantine.envelope import Envelope, Recipient
 from raftcluster.machines.quarantine.machine import (
     MESSAGES,

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raftcluster.apis.quarantine.delivery import SmtpDelivery
 from raftcluster.errors import OutcomeUnknown
-from raftcluster.machines.quarantine.delivery import SmtpDelivery
 from raftcluster.machines.quarantine.envelope import Envelope
 from raftcluster.machines.quarantine.machine import DeliveryFailed
 from tests.smtp_server import SmtpServer

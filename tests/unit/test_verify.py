@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from raftcluster import limits
+from raftcluster.apis.config.api import Config
 from raftcluster.consensus.operations import Operation, Ring
 from raftcluster.errors import FrameError, Unavailable
+from raftcluster.greylist.api import Greylist
 from raftcluster.machine import Inspectable
-from raftcluster.machines.config.api import Config
 from raftcluster.machines.config.machine import ConfigMachine
-from raftcluster.machines.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.membership.machine import ClusterMachine

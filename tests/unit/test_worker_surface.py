@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from raftcluster.machines.config.api import Config
-from raftcluster.machines.config.local_keys import LocalConfig
-from raftcluster.machines.greylist.api import Greylist
-from raftcluster.machines.greylist.lists.api import GreylistLists
-from raftcluster.machines.greylist.records_api import Records
-from raftcluster.machines.notifications.api import Notifications
-from raftcluster.machines.quarantine.api import Quarantine
+from raftcluster.apis.config.api import Config
+from raftcluster.apis.config.local_keys import LocalConfig
+from raftcluster.apis.notifications.api import Notifications
+from raftcluster.apis.quarantine.api import Quarantine
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.records_api import Records
 from raftcluster.server import api
 from raftcluster.server.worker import WorkerGreylist
 

@@ -20,11 +20,11 @@ from typing import Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.aio import twin
+from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.arguments import invalid, to_seconds
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, StorageRefusal, Unavailable
 from raftcluster.lifecycle.backup.file import save, verify
-from raftcluster.machines.config.local_keys import LocalConfig
 
 log = logging.getLogger("raftcluster.backup")
 

@@ -17,12 +17,12 @@ from functools import partial
 from typing import Any, Final
 
 from raftcluster import limits
+from raftcluster.apis.notifications.api import Notifications
 from raftcluster.codec import Value
 from raftcluster.consensus import messages
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.witness import Witness
 from raftcluster.errors import RaftclusterError
-from raftcluster.machines.notifications.api import Notifications
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.ledger import AlarmChange

@@ -8,7 +8,7 @@ import subprocess
 from contextlib import suppress
 
 from raftcluster import limits
-from raftcluster.machines.notifications.api import Notifications
+from raftcluster.apis.notifications.api import Notifications
 from raftcluster.node.alarms.ledger import AlarmChange
 
 

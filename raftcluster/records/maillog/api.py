@@ -15,11 +15,11 @@ from importlib.metadata import version as installed
 from pathlib import Path
 from typing import Any
 
+from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.machines.config.local_keys import LocalConfig
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.records.maillog import files
 from raftcluster.records.maillog.entry import LOG, Decision, MailLogEntry, cut
 from raftcluster.records.maillog.exporter import Exporter

@@ -9,9 +9,9 @@ import json
 from typing import Any, Final, NamedTuple
 
 from raftcluster import limits
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER
-from raftcluster.machines.greylist.verdict import Verdict
 
 GREYLISTING: Final = "greylisting"
 """The category of the greylist's decisions. Their actions:"""

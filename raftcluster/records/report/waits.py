@@ -18,9 +18,9 @@ from typing import Final
 
 from raftcluster import limits
 from raftcluster.errors import Rejected
-from raftcluster.machines.greylist.addresses import plain_address
-from raftcluster.machines.greylist.client_names import pool_of
-from raftcluster.machines.greylist.idn import to_ascii_address
+from raftcluster.greylist.addresses import plain_address
+from raftcluster.greylist.client_names import pool_of
+from raftcluster.greylist.idn import to_ascii_address
 from raftcluster.machines.greylist.rules import network_of, normal_recipient, normal_sender
 from raftcluster.records.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 

@@ -17,10 +17,10 @@ from typing import Final
 
 from raftcluster import limits
 from raftcluster.errors import FrameError
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, PASS
 from raftcluster.machines.greylist.settings import Unavailable
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.native import in_c
 
 REQUEST_BYTES: Final = 8 * limits.POLICY_LINE_BYTES

@@ -26,10 +26,10 @@ from typing import Final
 
 from raftcluster import limits
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import PASS, Action
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.server.policy.connection import PolicyConnection
 from raftcluster.server.policy.listeners import open_listeners
 from raftcluster.server.policy.poller import PolicyPoller

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from raftcluster import limits
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
-from raftcluster.machines.greylist.api import Greylist
+from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.machines.greylist.verdict import Verdict
 from raftcluster.server.policy.protocol import REQUEST_BYTES, Attributes, Parser, response, to_action, to_mail
 from tests.fuzz.source import Source
 from tests.local_host import LocalHost

@@ -1,0 +1,1 @@
+"""The quarantine in one process: `api` captures and releases messages, `delivery` sends one."""

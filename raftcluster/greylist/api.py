@@ -1,0 +1,534 @@
+"""The greylist's API: `node.greylist`.
+
+The way of a check:
+
+1. `_begin` returns a verdict for mail that needs no look-up: authenticated, exempted by `lists` or `exemptions`, or with SPF passed. All other mail becomes a
+   `request.CheckRequest` under the settings that this node knows.
+2. `decider.Decider` submits the request to the cluster, where `GreylistMachine.apply` decides by `rules.decide`. If there is no answer within the
+   deadline, or `replicate` is off, this node answers alone.
+3. The outcome becomes a `Verdict`, which is logged.
+
+`dns_checks` may overturn an exemption of step 1, or a deferral of step 2.
+
+So a check always has a verdict; only arguments that can never be checked raise `Rejected`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from raftcluster import limits
+from raftcluster.aio import twin
+from raftcluster.arguments import check_deadline, invalid, to_seconds
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.feature_gate import OPEN, FeatureGate
+from raftcluster.greylist import provider_ranges
+from raftcluster.greylist.allowed_clients import AllowedClients
+from raftcluster.greylist.correspondents import Correspondents
+from raftcluster.greylist.decider import Decider, OnVerdict
+from raftcluster.greylist.dns_checks import DnsChecks, is_exempt, objection, spf_pool
+from raftcluster.greylist.exemptions import (
+    EXPLANATIONS,
+    PROVIDER_NAMES,
+    ROLES,
+    SPF,
+    TEXT,
+    UNSUSPICIOUS,
+    built_in_exemption,
+    suspicion,
+)
+from raftcluster.greylist.explanation import explain
+from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.lists.index import ALLOWED, LISTED, SILENT
+from raftcluster.greylist.local_decisions import LocalDecisions
+from raftcluster.greylist.local_records import Rows
+from raftcluster.greylist.lookups.facts import DnsFacts
+from raftcluster.greylist.lookups.nameservers import Nameservers
+from raftcluster.greylist.lookups.service import Lookups
+from raftcluster.greylist.records_api import Records
+from raftcluster.greylist.request import CheckRequest
+from raftcluster.greylist.verdict import Verdict
+from raftcluster.host import Consistency, Host, Outage
+from raftcluster.machines.greylist.check import Mail
+from raftcluster.machines.greylist.clients import read_client_counts
+from raftcluster.machines.greylist.machine import NAME, read_record_count, read_settings_history, read_totals
+from raftcluster.machines.greylist.record import node_label, node_text
+from raftcluster.machines.greylist.rules import PASS
+from raftcluster.machines.greylist.settings import (
+    ANY_DELAY,
+    DELAY_MIN_PRODUCTION,
+    DURATIONS,
+    SHORT_DELAY,
+    Settings,
+    check_names,
+    features_needed,
+)
+from raftcluster.native import in_c
+
+log = logging.getLogger("raftcluster.greylist")
+
+API: Final = "api"
+"""The source of checks in the mail log, unless the caller names another."""
+_NO_ADDRESS: Final = b"\0"
+"""A sender that no entry names."""
+
+
+def check_types(mail: Mail) -> None:
+    """Raise `Rejected` for an argument of a check that has the wrong type."""
+    given: dict[str, object] = mail._asdict()
+    if not isinstance(given["client"], str):
+        raise invalid("client", mail.client, "give the IP address as text")
+    for name in ("sender", "recipient"):
+        if not isinstance(given[name], (str, bytes)):
+            raise invalid(name, given[name], 'give the address as text; the null sender is ""')
+    for name in ("client_name", "instance", "helo"):
+        if not isinstance(given[name], str | None):
+            raise invalid(name, given[name], "give text")
+
+
+class Greylist:
+    """Checks, explanations, statistics and settings. Every method may be called from any thread; `submit` also from a node's callback, all
+    others wait. Times are in seconds."""
+
+    def __init__(
+        self,
+        host: Host,
+        local: Rows | None = None,
+        on_decided: Callable[[Mail, Verdict, str], None] = lambda *_: None,
+        enable_feature: Callable[[str], None] = lambda name: None,
+        nameservers: Nameservers | None = None,
+        gate: FeatureGate = OPEN,
+        outage: Callable[[], Outage | None] = lambda: None,
+    ) -> None:
+        """`local` is the node's own store; without one `on_unavailable = local` defers. `on_decided` writes the mail log, and
+        `enable_feature` is `Members.enable_feature`. Without `nameservers` nothing is looked up in DNS."""
+        self._host, self._enable_feature = host, enable_feature
+        self.decided = on_decided
+        """Receives each mail, its verdict and the source of the check. Must not block."""
+        self._node = node_label(host.id)
+        self._local = None if local is None else LocalDecisions(host, local, self._node)
+        self.lists = GreylistLists(host, enable_feature)
+        """Mail that is never or always greylisted."""
+        self.records = Records(host, enable_feature)
+        """The stored triplets: list, forget, export, import."""
+        self._allowed_clients = AllowedClients(host, NAME)
+        self._exempted: Counter[str] = Counter()
+        """Verdicts without a look-up since the start, by reason."""
+        self._lock = threading.Lock()
+        self._decider = Decider(host, self._local, self._allowed_clients, gate, outage)
+        self.correspondents = Correspondents(host, self._decider)
+        """The addresses that local users write to."""
+        self._dns = (
+            None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt, self._repeat)
+        )
+
+    def check(
+        self,
+        *,
+        client: str,
+        sender: str | bytes,
+        recipient: str | bytes,
+        client_name: str | None = None,
+        instance: str | None = None,
+        authenticated: bool = False,
+        spf_pass: bool = False,
+        helo: str = "",
+        deadline: float = limits.CALL_SECONDS,
+    ) -> Verdict:
+        """Decide about one recipient of one message.
+
+        `client` is the IP address of the SMTP client, `client_name` its verified host name; `sender` and `recipient` are the envelope's as
+        received, with an empty null sender. `instance` names the SMTP transaction: a repetition for the same recipient in the same
+        transaction gets the same verdict and counts once. `helo` is logged, and stands for the null sender in SPF.
+        """
+        mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
+        request = self._begin(mail, deadline)
+        if isinstance(request, Verdict):
+            verdict = request
+        else:
+            verdict = (
+                self._decider.decide(request, deadline)
+                if self._dns is None
+                else self._dns.decide(request, mail, deadline)
+            )
+        self.decided(mail, verdict, API)
+        return verdict
+
+    async def acheck(
+        self,
+        *,
+        client: str,
+        sender: str | bytes,
+        recipient: str | bytes,
+        client_name: str | None = None,
+        instance: str | None = None,
+        authenticated: bool = False,
+        spf_pass: bool = False,
+        helo: str = "",
+        deadline: float = limits.CALL_SECONDS,
+    ) -> Verdict:
+        """`check` from asyncio."""
+        mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
+        request = (
+            await asyncio.to_thread(self._begin_afresh, mail, deadline)
+            if self._may_read(mail)
+            else self._begin(mail, deadline)
+        )
+        if isinstance(request, Verdict):
+            verdict = request
+        elif self._dns is None:
+            verdict = await self._decider.adecide(request, deadline)
+        else:
+            verdict = await self._dns.adecide(request, mail, deadline)
+        self.decided(mail, verdict, API)
+        return verdict
+
+    @in_c
+    def submit(
+        self,
+        callback: OnVerdict,
+        *,
+        client: str,
+        sender: str | bytes,
+        recipient: str | bytes,
+        client_name: str | None = None,
+        instance: str | None = None,
+        authenticated: bool = False,
+        spf_pass: bool = False,
+        helo: str = "",
+        source: str = API,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """`check` without waiting: calls `callback(verdict, None)`, or `callback(None, error)` where `check` would raise.
+
+        The callback is called once, on any thread, possibly before `submit` returns, and must not block. If `submit` itself raises
+        `Rejected`, it is not called. The first check after the start or after a change of the lists may wait shortly for the tick
+        thread. With an empty `source` the caller calls `decided` itself.
+        """
+        mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
+        self._submit(callback, mail, source, self._begin(mail, deadline), deadline)
+
+    def _submit(
+        self, callback: OnVerdict, mail: Mail, source: str, request: CheckRequest | Verdict, deadline: float
+    ) -> None:
+        on_verdict = partial(self._answer, callback, mail, source)
+        if isinstance(request, Verdict):
+            on_verdict(request, None)
+        elif self._dns is None:
+            self._decider.submit(request, on_verdict, time.monotonic() + deadline)
+        else:
+            self._dns.submit(request, mail, on_verdict, time.monotonic() + deadline)
+
+    def _begin_afresh(self, mail: Mail, deadline: float) -> CheckRequest | Verdict:
+        """`_begin` off the event loop. Reads the settings, so that the next checks on the loop need not."""
+        self._decider.fresh_settings()
+        return self._begin(mail, deadline)
+
+    @in_c
+    def _begin(self, mail: Mail, deadline: float) -> CheckRequest | Verdict:
+        """The request for the decider; or the verdict, if no look-up is needed. Raises `Rejected`."""
+        check_deadline(deadline)
+        known = self._decider.known
+        if known is None or known.is_selective or mail.spf_pass:
+            known = self._decider.fresh_settings()
+        if known.auto_allow and self._allowed_clients.late:
+            self._allowed_clients.refresh()
+        try:
+            request = CheckRequest(self._host.id, self._node, known, mail, self._allowed_clients.allow)
+            name = mail.client_name
+            if request.recipient.startswith(ROLES) or (name and name.lower().endswith(PROVIDER_NAMES)):
+                request.renew(self._decider.fresh_settings())
+            elif not (self.lists.speak or mail.authenticated or mail.spf_pass or known.is_selective):
+                return request
+            reason = self._exemption(request, mail)
+        except (TypeError, AttributeError):
+            check_types(mail)  # Only now, so that it costs valid checks nothing.
+            raise
+        if reason == LISTED:
+            request.require_wait()
+        if reason in (SILENT, LISTED) or request.doubt:
+            return request
+        return self._exempt(reason)
+
+    def _repeat(self, request: CheckRequest, mail: Mail) -> CheckRequest:
+        """The request that follows a deferred one, now that the mail's pool is known."""
+        repetition = CheckRequest(self._host.id, self._node, request.current, mail, self._allowed_clients.allow)
+        repetition.operation = request.operation
+        repetition.next_operation()
+        repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
+        if not request.may_be_allowed:
+            repetition.require_wait()
+        return repetition
+
+    def _exempt(self, reason: str) -> Verdict:
+        with self._lock:
+            self._exempted[reason] += 1
+        return Verdict(PASS, reason, 0, 0, None, False, "")
+
+    def _exemption(self, request: CheckRequest, mail: Mail) -> str:
+        """The reason why a mail passes without a look-up; SILENT or LISTED when it does not. Sets `request.doubt`."""
+        if mail.authenticated:
+            return "authenticated"
+        current = request.current
+        ruling = self.lists.rule(
+            request.client, mail.client_name, request.sender, request.recipient, current.opted_in_only
+        )
+        reason = SILENT if ruling is None else ruling.rule
+        settings = current.settings
+        if reason == SILENT:
+            if mail.spf_pass and settings.skip_spf:
+                return SPF
+            reason = built_in_exemption(settings, mail.client_name, request.recipient)
+            if not reason and settings.clients == "suspicious" and not suspicion(mail.client_name, mail.client):
+                reason = UNSUSPICIOUS
+                if self._dns is not None:
+                    request.doubt = self._dns.doubt(reason, settings, mail)
+        elif reason == ALLOWED and self._dns is not None and self._is_allowed_for_sender_alone(request, mail):
+            request.doubt = self._dns.doubt(reason, self._decider.fresh_settings().settings, mail)
+        return reason
+
+    def _is_allowed_for_sender_alone(self, request: CheckRequest, mail: Mail) -> bool:
+        """True if the exemption of an allowed mail rests on an address that any client can claim."""
+        current = request.current
+        if mail.spf_pass or built_in_exemption(current.settings, mail.client_name, request.recipient):
+            return False
+        ruling = self.lists.rule(
+            request.client, mail.client_name, _NO_ADDRESS, request.recipient, current.opted_in_only
+        )
+        return ruling is None or ruling.rule != ALLOWED
+
+    def _may_read(self, mail: Mail) -> bool:
+        """True if `_begin` may have to read tables, which waits for the tick thread."""
+        known = self._decider.known
+        return (
+            known is None
+            or known.is_selective
+            or mail.spf_pass
+            or self.lists.due
+            or self._allowed_clients.late
+            or self._decider.is_stale
+        )
+
+    def _answer(
+        self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict | None, error: RaftclusterError | None
+    ) -> None:
+        if verdict is not None and source:
+            self.decided(mail, verdict, source)
+        try:
+            callback(verdict, error)
+        except Exception:  # It is the embedding product's code, and must not end the node's thread.
+            log.exception("a caller's callback failed")
+
+    def explain(
+        self,
+        client: str,
+        sender: str | bytes,
+        recipient: str | bytes,
+        *,
+        client_name: str | None = None,
+        consistency: Consistency = "local",
+    ) -> dict[str, Value]:
+        """The verdict that a check would get now, with the rule and the records that it follows from. Changes nothing; ignores authentication.
+        It asks DNS where a check would: `spf` is the result, or empty.
+
+        For the keys see `explanation.explain`. `degraded_here` is the number of this node's answers about the triplet that the cluster did not
+        decide, `alone_first_seen_ms` the first attempt in this node's own record that is not merged yet. Raises `Rejected`, and
+        `Unavailable` as `consistency` demands.
+        """
+        mail = Mail(client, client_name, sender, recipient, None)
+        request = CheckRequest(self._host.id, self._node, self._decider.read("local"), mail)
+        settings, reason = request.current.settings, self._exemption(request, mail)
+        facts, remark = DnsFacts(), ""
+        if self._dns is not None and request.doubt:
+            facts = self._dns.facts(request.doubt.question)
+            remark = objection(facts)
+        explanation = self._explain(mail, consistency, is_overturned=bool(remark))
+        if remark:
+            reason = SILENT
+        elif reason in (SILENT, LISTED) and explanation["seconds_left"]:
+            remark = suspicion(client_name, client) if settings.clients == "suspicious" else ""
+            if self._dns is not None and (question := self._dns.question_after_deferral(settings, mail)):
+                facts = self._dns.facts(question)
+                if reason == SILENT and is_exempt(settings, mail, facts):
+                    reason = SPF
+                elif pool := spf_pool(mail, facts):
+                    explanation = self._explain(mail._replace(pool=pool), consistency)
+        if reason in EXPLANATIONS:
+            text, now = f"no wait: {EXPLANATIONS[reason]}", explanation["cluster_time_ms"]
+            explanation.update(action=PASS, rule=reason, text=text, seconds_left=0, passes_at_ms=now)
+        elif remark:
+            explanation["text"] += f"; not exempt: {remark}"
+        return {**explanation, "spf": facts.spf.result}
+
+    def _explain(self, mail: Mail, consistency: Consistency, is_overturned: bool = False) -> dict[str, Value]:
+        """The explanation by lists and records. `is_overturned`: an entry that allows the mail does not count."""
+        client, client_name, sender, recipient = mail[:4]
+        current = self._decider.read("local")
+        settings = current.settings
+        opted_in_only = settings.recipients == "opted-in"
+        ruling = self.lists.ruling(client, client_name, sender, recipient, opted_in_only, consistency)
+        if is_overturned:
+            ruling = ruling._replace(rule=SILENT)
+        if current.former_widths:
+            self._allowed_clients.refresh()
+        request = CheckRequest(self._host.id, self._node, current, mail, self._allowed_clients.allow)
+        if ruling.rule == LISTED:
+            request.require_wait()
+        elif self._local is not None:
+            self._local.find_allowed_network(request)
+        key = request.key
+        own = None if self._local is None else self._local.find(key)
+        counted = None if self._local is None or settings.replicate else self._local.find_client(request.network)
+        related = [] if self._local is None or settings.replicate else self._local.find_related(request)
+        read = partial(explain, request, ruling, None if settings.replicate else own, counted, related)
+        explanation = self._host.query(NAME, read, consistency=consistency)
+        explanation["degraded_here"] = self._decider.degraded_of(key)
+        explanation["alone_first_seen_ms"] = None if own is None else own.record.first
+        return explanation
+
+    aexplain = twin(explain)
+
+    def stats(self, *, consistency: Consistency = "local") -> dict[str, Value]:
+        """Counts of the cluster since its creation, and of this node since its start.
+
+        Cluster: `records`, `clients` whose passes are counted, `allowed_clients`, and in `nodes` the checks of each node: deferred, passed,
+        passed for the first time, passed because the client is allowed. Node: `alone` are its own records that are not merged yet;
+        `degraded` verdicts were not decided by the cluster, `unshared` ones neither because `replicate` is off, `exempt` ones needed no
+        look-up; these three are in no other count. `early` is always 0.
+        """
+        records, clients, totals = self._host.query(
+            NAME,
+            lambda tables, _: (read_record_count(tables), read_client_counts(tables), read_totals(tables)),
+            consistency=consistency,
+        )
+        nodes = {
+            node_text(node): dict(zip(("deferred", "passed", "first_passes", "client_passes"), total, strict=True))
+            for node, total in totals.items()
+        }
+        with self._lock:
+            exempt = dict(self._exempted)
+        return {
+            "records": records,
+            "clients": clients[0],
+            "allowed_clients": clients[1],
+            "nodes": nodes,
+            "early": 0,
+            "degraded": dict(self._decider.degraded),
+            "unshared": dict(self._decider.unshared),
+            "alone": 0 if self._local is None else len(self._local),
+            "exempt": exempt,
+        }
+
+    astats = twin(stats)
+
+    def settings(self, *, consistency: Consistency = "local") -> Settings:
+        """The settings of the cluster."""
+        return self._decider.read(consistency).settings
+
+    asettings = twin(settings)
+
+    def settings_revision(self, *, consistency: Consistency = "local") -> int:
+        """The number of changes of the settings."""
+        return self._decider.read(consistency).revision
+
+    asettings_revision = twin(settings_revision)
+
+    @property
+    def known_settings(self) -> Settings:
+        """The settings that this node has used last. Never waits; the defaults before the first use."""
+        return self._decider.known.settings if self._decider.known else Settings()
+
+    def configure(
+        self,
+        changes: Mapping[str, Value],
+        *,
+        reason: str = "",
+        author: str = "",
+        expect_revision: int | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> int:
+        """Change settings on all nodes, all or none; None restores a default. Times are seconds, or texts such as "5m". Returns the new revision.
+
+        Raises `Rejected` when the result is invalid, when the revision is not the expected one (code `revision-mismatch`), or when a member's
+        version does not support the change yet (code `feature-missing`); `Unavailable` or `OutcomeUnknown`.
+        """
+        check_names(changes)
+        changes = {
+            name: to_seconds(value, name) if name in DURATIONS and isinstance(value, str) else value
+            for name, value in changes.items()
+        }
+        delay = changes.get("delay")
+        short = isinstance(delay, int | float) and delay < DELAY_MIN_PRODUCTION
+        if short:
+            changes["lab"] = True
+        self._enable(features_needed(changes), changes)
+        arguments = [changes, author, reason, expect_revision, self._host.name]
+        try:
+            revision = self._host.propose(NAME, ["settings", *arguments], deadline=deadline)
+        except Rejected as error:
+            if error.subject != "lab":
+                raise
+            self._enable([ANY_DELAY], changes)
+            revision = self._host.propose(NAME, ["configure", *arguments], deadline=deadline)
+        self._decider.refresh_settings()
+        if changes.get("exempt_providers") is False:
+            provider_ranges.drop(self.lists, author, reason)
+        if short:
+            log.warning(SHORT_DELAY)
+        return int(revision)
+
+    aconfigure = twin(configure)
+
+    def _enable(self, features: list[str], changes: Mapping[str, Value]) -> None:
+        """Enable the features that a change needs. They stay enabled, so an invalid change is rejected before."""
+        if features:
+            Settings.changed(self.settings().values(), changes)
+        for feature in features:
+            self._enable_feature(feature)
+
+    def settings_history(self, limit: int = limits.SCAN_ROWS) -> list[dict[str, Value]]:
+        """The newest changes of settings, newest first: revision, changes, author, reason, time_ms, node."""
+        rows = self._host.query(NAME, lambda tables, _: read_settings_history(tables, limit))
+        return [
+            dict(zip(("revision", "changes", "author", "reason", "time_ms", "node"), row, strict=True)) for row in rows
+        ]
+
+    asettings_history = twin(settings_history)
+
+    def exemptions(self) -> str:
+        """The built-in exemptions and their sources, as TOML."""
+        return TEXT
+
+    aexemptions = twin(exemptions)
+
+    def renew_exemptions(self, *, author: str = "", reason: str = "") -> dict[str, Value]:
+        """Fetch the providers' address ranges from their SPF records, and allow them on all nodes.
+
+        Returns the numbers of `ranges`, of those `added` and `removed`, and the `problems` (`domain`, `why`) of records that could not be
+        read, whose ranges stay. Raises `Unavailable` if none could, and `Rejected`.
+        """
+        if not self.settings().exempt_providers:
+            remedy = "greylist settings exempt_providers=on"
+            raise Rejected("providers are not exempt", subject="exempt_providers", remedy=remedy)
+        if self._dns is None:
+            raise Rejected(
+                "this node has no name server", subject="nameserver", remedy="serve with --nameserver system"
+            )
+        return provider_ranges.renew(self.lists, self._dns.lookups, author, reason)
+
+    arenew_exemptions = twin(renew_exemptions)
+
+    def close(self) -> None:
+        """End this node's look-ups and its own decisions. Idempotent."""
+        if self._dns is not None:
+            self._dns.lookups.close()
+        if self._local is not None:
+            self._local.close()

@@ -1,0 +1,251 @@
+"""The part of a check that needs DNS. It is asked only where it can change the answer:
+
+===================================  ==========  ====================================================================
+the mail                             look-up     changes
+===================================  ==========  ====================================================================
+is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, and the mail is greylisted
+comes from an unsuspicious name      DNSBL       listed: it is greylisted
+has just been deferred               SPF, DNSBL  pass, not listed: it is exempt, or checked again with its pool
+===================================  ==========  ====================================================================
+
+Without an answer nothing changes. A pass does not exempt by default, because spam domains publish SPF records, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from raftcluster import limits
+from raftcluster.errors import RaftclusterError
+from raftcluster.greylist.client_names import is_access_line, is_rented_host
+from raftcluster.greylist.decider import GRACE_SECONDS, LEAST_SECONDS, Decider, OnVerdict
+from raftcluster.greylist.exemptions import SPF, UNSUSPICIOUS, is_provider_record, suspicion
+from raftcluster.greylist.idn import to_ascii_domain
+from raftcluster.greylist.lookups.facts import ClientAddress, DnsFacts, DnsQuestion, Doubt
+from raftcluster.greylist.lookups.nameservers import Nameservers, client_address
+from raftcluster.greylist.lookups.service import Lookups
+from raftcluster.greylist.request import CheckRequest
+from raftcluster.greylist.verdict import Verdict
+from raftcluster.machines.greylist.check import Mail
+from raftcluster.machines.greylist.rules import PASS
+from raftcluster.machines.greylist.settings import Settings
+
+DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
+_PASSED: Final = Verdict(PASS, SPF, 0, 0, None, False, "")
+
+
+class DnsChecks:
+    """The `Decider`, with look-ups before and after it. Thread: any; an `end` is a moment of `time.monotonic()`."""
+
+    def __init__(
+        self,
+        lookups: Lookups,
+        decider: Decider,
+        exempt: Callable[[str], Verdict],
+        repeat: Callable[[CheckRequest, Mail], CheckRequest],
+    ) -> None:
+        """`exempt` makes the verdict for a reason; `repeat` the request that follows another one, with more facts about its mail."""
+        self.lookups, self._decider, self._exempt, self._repeat = lookups, decider, exempt, repeat
+
+    def decide(self, request: CheckRequest, mail: Mail, deadline: float) -> Verdict:
+        """See `Decider.decide`."""
+        end = time.monotonic() + deadline
+        if request.doubt:
+            if exemption := self._settle(request.doubt, end).result():
+                return exemption
+            deadline = _left(end)
+        verdict = self._decider.decide(request, deadline)
+        if verdict.seconds_left and (review := self._reviewed(request, mail, verdict, end)):
+            with suppress(TimeoutError):
+                return review.result(_left(end) + GRACE_SECONDS)
+        return verdict
+
+    async def adecide(self, request: CheckRequest, mail: Mail, deadline: float) -> Verdict:
+        end = time.monotonic() + deadline
+        if request.doubt:
+            if exemption := await asyncio.wrap_future(self._settle(request.doubt, end)):
+                return exemption
+            deadline = _left(end)
+        verdict = await self._decider.adecide(request, deadline)
+        if verdict.seconds_left and (review := self._reviewed(request, mail, verdict, end)):
+            with suppress(TimeoutError):
+                return await asyncio.wait_for(asyncio.wrap_future(review), _left(end) + GRACE_SECONDS)
+        return verdict
+
+    def submit(self, request: CheckRequest, mail: Mail, on_verdict: OnVerdict, end: float) -> None:
+        """See `Decider.submit`."""
+        if request.doubt:
+            self._settle(request.doubt, end).add_done_callback(partial(self._on_settled, request, on_verdict, end))
+        else:
+            self._decider.submit(request, partial(self._on_decided, request, mail, on_verdict, end), end)
+
+    def _on_settled(
+        self, request: CheckRequest, on_verdict: OnVerdict, end: float, settled: Future[Verdict | None]
+    ) -> None:
+        if exemption := settled.result():
+            on_verdict(exemption, None)
+        else:
+            self._decider.submit(request, on_verdict, end)
+
+    def _on_decided(
+        self,
+        request: CheckRequest,
+        mail: Mail,
+        on_verdict: OnVerdict,
+        end: float,
+        verdict: Verdict | None,
+        error: RaftclusterError | None,
+    ) -> None:
+        if verdict is not None and verdict.seconds_left and (question := self._open_question(request, mail, verdict)):
+            self._review(question, request, mail, verdict, end, on_verdict)
+        else:
+            on_verdict(verdict, error)
+
+    def doubt(self, reason: str, settings: Settings, mail: Mail) -> Doubt | None:
+        """The doubt about an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
+        question = self._question(settings, mail, spf=reason != UNSUSPICIOUS, dnsbl=reason == UNSUSPICIOUS)
+        return None if question is None else Doubt(reason, question)
+
+    def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
+        """The question whose answer may shorten the wait, if there is one."""
+        return self._question(settings, mail, spf=True, dnsbl=True)
+
+    def facts(self, question: DnsQuestion) -> DnsFacts:
+        """Wait for the answers as long as a check does."""
+        future: Future[DnsFacts] = _running()
+        self.lookups.ask(question, limits.DNS_WAIT_SECONDS, future.set_result)
+        return future.result()
+
+    def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
+        """The question for these look-ups; None if the first of them cannot be made."""
+        nameservers = self.lookups.nameservers
+        sender = _spf_sender(mail) if spf and settings.spf != "off" else ""
+        zones = settings.dnsbl_zones() if dnsbl else []
+        if not (sender and nameservers.may_ask_for(sender.rpartition("@")[2]) if spf else zones):
+            return None
+        client = _client_to_ask_about(nameservers, mail.client)
+        return None if client is None else DnsQuestion(client, sender, mail.helo or "", zones)
+
+    def _settle(self, doubt: Doubt, end: float) -> Future[Verdict | None]:
+        """The verdict of the exemption; None if DNS objects."""
+        future: Future[Verdict | None] = _running()
+
+        def on_facts(facts: DnsFacts) -> None:
+            future.set_result(None if objection(facts) else self._exempt(doubt.reason))
+
+        self.lookups.ask(doubt.question, _left(end) * DNS_SHARE, on_facts)
+        return future
+
+    def _open_question(self, request: CheckRequest, mail: Mail, deferral: Verdict) -> DnsQuestion | None:
+        """None if DNS cannot change the deferral."""
+        is_open = deferral.reason in ("new", "early") and not request.doubt
+        return self.question_after_deferral(request.current.settings, mail) if is_open else None
+
+    def _reviewed(self, request: CheckRequest, mail: Mail, deferral: Verdict, end: float) -> Future[Verdict] | None:
+        """`_review` for a caller that waits; None if DNS cannot change the deferral."""
+        if (question := self._open_question(request, mail, deferral)) is None:
+            return None
+        future = _running()
+        self._review(question, request, mail, deferral, end, lambda verdict, _: future.set_result(verdict))
+        return future
+
+    def _review(
+        self,
+        question: DnsQuestion,
+        request: CheckRequest,
+        mail: Mail,
+        deferral: Verdict,
+        end: float,
+        on_final: OnVerdict,
+    ) -> None:
+        """Find the final verdict of a deferred mail."""
+        settings, began = request.current.settings, time.monotonic()
+        has_pools = request.current.has_aliases and settings.pools
+
+        def repeat(pool: str, then: OnVerdict, until: float, *, is_vouched: bool = False) -> None:
+            self._decider.submit(self._repeat(request, mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
+
+        def on_facts(facts: DnsFacts) -> None:
+            if request.may_be_allowed and is_exempt(settings, mail, facts):
+                if request.current.has_aliases:  # The record must not go on waiting for a retry that never comes.
+                    repeat(facts.spf.domains[0], lambda *_: on_final(_PASSED, None), end, is_vouched=True)
+                else:
+                    on_final(self._exempt(SPF), None)
+            elif has_pools and (pool := spf_pool(mail, facts)):
+                repeat(pool, on_verdict, end)
+            else:
+                on_final(deferral, None)
+
+        def on_verdict(verdict: Verdict | None, _: RaftclusterError | None) -> None:
+            if verdict is None or (verdict.degraded and settings.on_unavailable != "local"):
+                verdict = deferral
+            # Unless the pool has tried before, the repetition has only found the record of this very attempt.
+            is_same = verdict.seconds_left > max(0.0, deferral.seconds_left - (time.monotonic() - began) - 1)
+            on_final(deferral if is_same else verdict, None)
+
+        def on_late(facts: DnsFacts) -> None:
+            """Record the pool of a first attempt for its retry."""
+            if has_pools and deferral.reason == "new" and (pool := spf_pool(mail, facts)):
+                repeat(pool, lambda *_: None, time.monotonic() + limits.CALL_SECONDS)
+
+        self.lookups.ask(question, (end - began) * DNS_SHARE, on_facts, on_late)
+
+
+def objection(facts: DnsFacts) -> str:
+    """The reason to distrust a client, or empty."""
+    if facts.listed_by:
+        return f"{facts.listed_by} lists the client"
+    if facts.spf.result in ("fail", "softfail"):
+        return f"the sender may be forged (SPF {facts.spf.result})"
+    return ""
+
+
+def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
+    """True if SPF lets the mail pass at once."""
+    if not settings.skip_spf or facts.listed_by:
+        return False
+    if settings.exempt_providers and any(map(is_provider_record, facts.spf.domains)):
+        return True
+    return settings.spf == "exempt" and bool(spf_pool(mail, facts))
+
+
+def spf_pool(mail: Mail, facts: DnsFacts) -> str:
+    """The sender's domain if the client is one of its mail servers, or empty.
+
+    A spam domain can list its bots. They are on access lines, or have no name of their own and are scattered over many networks.
+    """
+    named_as, name = facts.spf.named_as, mail.client_name
+    if not named_as or facts.listed_by or is_access_line(name):
+        return ""
+    is_server = named_as == "range" or is_rented_host(name) or not suspicion(name, mail.client)
+    return facts.spf.domains[0] if is_server else ""
+
+
+@lru_cache(maxsize=4_096)
+def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress | None:
+    address = client_address(client)
+    return address if nameservers.may_ask_about(address) else None
+
+
+def _spf_sender(mail: Mail) -> str:
+    """The address that SPF checks (RFC 7208, 2.4), with its domain in ASCII; empty if it has no domain."""
+    sender = mail.sender if isinstance(mail.sender, str) else mail.sender.decode("utf-8", "replace")
+    local, at, domain = (f"postmaster@{mail.helo}" if sender in ("", "<>") else sender).rpartition("@")
+    domain = domain.rstrip(".")
+    return f"{local}@{to_ascii_domain(domain)}" if at and "." in domain and domain[0] != "[" else ""
+
+
+def _left(end: float) -> float:
+    return max(LEAST_SECONDS, end - time.monotonic())
+
+
+def _running() -> Future[Any]:
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()  # A caller that is cancelled does not cancel the look-up.
+    return future

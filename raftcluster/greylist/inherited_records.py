@@ -1,0 +1,79 @@
+"""Records that came from a predecessor under keys of its own: see `key_schemes`.
+
+While the setting `inherited` names a scheme, a node looks up a mail's keys before it submits the check. If the predecessor would have let the
+mail pass, it passes, and its triplet gets an ordinary record by a merge. A merge that is lost is made again with the next mail. The state
+machine knows nothing of this: to it these are records without addresses, which expire like all others.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.greylist.key_schemes import from_setting
+from raftcluster.greylist.request import CheckRequest
+from raftcluster.greylist.verdict import Verdict
+from raftcluster.host import Host
+from raftcluster.machine import ReadTables
+from raftcluster.machines.greylist.machine import NAME, read_record, read_settings
+from raftcluster.machines.greylist.record import Record, node_label
+from raftcluster.machines.greylist.rules import PASS, Triplet, key_of
+from raftcluster.machines.greylist.tombstones import ActiveTombstones
+
+INHERITED: Final = Verdict(PASS, "inherited", 0, 0, None, False, "")
+
+
+def inherited_keys(request: CheckRequest, now: int) -> list[bytes]:
+    """The keys to look up. Those of whole clients and domains count only if the mail `may_be_allowed`."""
+    settings, mail, count = request.current.settings, request.mail, 2 if request.may_be_allowed else 1
+    schemes = [scheme for scheme, end in from_setting(settings.inherited).items() if now < end]
+    return [key for each in schemes for key in each.keys(mail.client, mail.sender, mail.recipient)[:count]]
+
+
+def read_inherited(tables: ReadTables, keys: list[bytes], triplet: bytes, now: int) -> Record | None:
+    """The inherited record by which a packed triplet passes; None if there is none, or the triplet has passed by itself."""
+    own_key = key_of(triplet)
+    own = read_record(tables, own_key)
+    if own is not None and own.passed and now < own.expires:
+        return None
+    for key in keys:
+        record = None if key == own_key else read_record(tables, key)
+        if (
+            record is None
+            or record.expires <= now
+            or ActiveTombstones(tables, now).covers(own_key, record.first, triplet)
+        ):
+            continue
+        if record.passed or now - record.first >= read_settings(tables).waits.delay:
+            return record
+    return None
+
+
+class InheritedRecords:
+    """The look-up for checks. Thread: any."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._now = 0
+        """The cluster time of the last look-up, by which schemes end."""
+
+    def keys(self, request: CheckRequest) -> list[bytes]:
+        return inherited_keys(request, self._now)
+
+    def adopt(self, request: CheckRequest, deadline: float) -> bool:
+        """Give a triplet that passes by an inherited record one of its own; False for all others. May wait for the tick thread."""
+        keys = self.keys(request)
+        if not keys:
+            return False
+        triplet, found = Triplet(request.network, request.sender, request.recipient).pack(), None
+        with suppress(RaftclusterError):  # The check itself deals with a node that cannot read or submit.
+            found, now = self._host.query(
+                NAME, lambda tables, now: (read_inherited(tables, keys, triplet, now), now), deadline=deadline
+            )
+            self._now = now
+            if found is not None:
+                counters, expires = ((node_label(self._host.id), 0, 1),), now + request.current.waits.life
+                record = Record(min(found.first, now), now, expires, True, counters, request.triplet)
+                self._host.submit(NAME, ["merge", [[request.key, 0, record.pack()]]], lambda *_: None)
+        return found is not None
