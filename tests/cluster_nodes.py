@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.errors import Unavailable
-from raftcluster.membership.admission import Admission
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.cleanup import Teardown
 from raftcluster.membership.creation import init
+from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.reconciler import Reconciler, VoterStatus

@@ -20,10 +20,10 @@ from raftcluster.lifecycle.builtin_machines import FEATURES
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.membership import certs, creation
-from raftcluster.membership import join as joining
 from raftcluster.membership.address_change import is_wildcard
 from raftcluster.membership.certs import CertificateReport
-from raftcluster.membership.join import Joined, JoinRequestFile, import_bundle, write_bundle
+from raftcluster.membership.joining import join as joining
+from raftcluster.membership.joining.join import Joined, JoinRequestFile, import_bundle, write_bundle
 from raftcluster.migration import Migration
 from raftcluster.transport.certificates import Token
 

@@ -1,7 +1,7 @@
 """Rejoining: a member whose data must not be used any more joins again, under its name and with a new id.
 
     1 join      The node makes a token of its own, and joins with it into `rejoin-CLUSTER/new`. Its request is signed with its
-                member key, for which a running member removes it and accepts the token (`membership.admission`).
+                member key, for which a running member removes it and accepts the token (`membership.joining.admission`).
     2 decide    `rejoin.json` is written: from now on no node starts in the directory.
     3 exchange  The old data moves to `former/OLD-ID`, the new data takes its place, and `rejoin.json` is removed.
 
@@ -28,7 +28,7 @@ from raftcluster.lifecycle.backup.offline import REJOIN, check_finished
 from raftcluster.lifecycle.builtin_machines import FEATURES
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
-from raftcluster.membership.join import FormerMember, join
+from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.records import rejected
 from raftcluster.migration import Migration

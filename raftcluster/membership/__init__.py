@@ -1,8 +1,8 @@
 """Members of the cluster: joining, promotion, removal, certificate generations, and the end of a cluster.
 
 Begin with `machine`, whose text has the rules of the replicated state, then read `decisions`, which compares that state
-with a node's own, and `reconciler`, which performs the resulting actions. Each change has a file: `join` and
-`admission`, `promotion`, `removal`, `readmission`, `address_change`, `generations`, `destruction`. `api` and `certs` are for
+with a node's own, and `reconciler`, which performs the resulting actions. Each change has its place:
+`joining/`, `promotion`, `removal`, `address_change`, `generations`, `destruction`. `api` and `certs` are for
 operators and embedding programs.
 
 Rules that bind:

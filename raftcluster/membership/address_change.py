@@ -19,8 +19,8 @@ from raftcluster.arguments import to_address
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.host import Host
-from raftcluster.membership.admission import peer_host
 from raftcluster.membership.audit_trail import attributed
+from raftcluster.membership.joining.admission import peer_host
 from raftcluster.membership.tables import ClusterView, check_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets

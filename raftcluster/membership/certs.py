@@ -24,12 +24,12 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.host import Host
 from raftcluster.membership import manifest_chain
-from raftcluster.membership.admission import Admission, generation_progress
 from raftcluster.membership.api import MACHINE, administer, facts_of, read, unfounded
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.decisions import renewal_reason
 from raftcluster.membership.features import lacking
-from raftcluster.membership.join import read_request
+from raftcluster.membership.joining.admission import Admission, generation_progress
+from raftcluster.membership.joining.join import read_request
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.records import Generation, differences, rejected

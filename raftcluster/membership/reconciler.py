@@ -27,9 +27,9 @@ from raftcluster.membership.audit_trail import ITSELF, attributed
 from raftcluster.membership.cleanup import Teardown
 from raftcluster.membership.decisions import decide, peers, renewal_reason
 from raftcluster.membership.features import check_understood
+from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.manifests import majority
-from raftcluster.membership.readmission import ReadmissionClient
 from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.storage.directory import DataDirectory

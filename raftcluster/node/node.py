@@ -51,11 +51,11 @@ from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.machines.config.rules import override
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.membership import address_change, cleanup, creation
-from raftcluster.membership.admission import Admission
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.cleanup import Teardown
 from raftcluster.membership.features import ASSUMED, check_understood, checked
+from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
 from raftcluster.membership.records import Member, product_name

@@ -15,7 +15,7 @@ from raftcluster.codec import unpack
 from raftcluster.errors import Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.membership.certs import verify
 from raftcluster.membership.generations import ASLEEP_MS, RETIRE_MS, SWITCH_MS, TRUST_MS
-from raftcluster.membership.join import Joined, import_bundle, join, write_bundle, write_request
+from raftcluster.membership.joining.join import Joined, import_bundle, join, write_bundle, write_request
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.tables import ClusterView
 from raftcluster.transport.certificates import Token

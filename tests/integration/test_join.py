@@ -19,8 +19,8 @@ from raftcluster.errors import LinkRefused, Rejected, StorageFull, StorageRefusa
 from raftcluster.membership.audit_trail import ITSELF
 from raftcluster.membership.decisions import GATHER_MS, RETRY_MS
 from raftcluster.membership.generations import COLLECT_MS
-from raftcluster.membership.join import Joined, join
-from raftcluster.membership.join_protocol import JOIN, JOIN_CONTEXT, proof_message
+from raftcluster.membership.joining.join import Joined, join
+from raftcluster.membership.joining.join_protocol import JOIN, JOIN_CONTEXT, proof_message
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.records import SCHEMA as RECORDS
 from raftcluster.storage.directory import DataDirectory
@@ -353,8 +353,8 @@ def test_garbage_is_refused_in_words(cluster: Cluster) -> None:
 
 def test_a_request_that_is_no_request_never_reaches_the_log(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     token = cluster.members.invite("mx2.example.org")
-    monkeypatch.setattr("raftcluster.membership.join.Keystore.request", lambda *_: b"-----BEGIN nonsense")
-    monkeypatch.setattr("raftcluster.membership.join_protocol.request_hash", lambda request: b"h" * 32)
+    monkeypatch.setattr("raftcluster.membership.joining.join.Keystore.request", lambda *_: b"-----BEGIN nonsense")
+    monkeypatch.setattr("raftcluster.membership.joining.join_protocol.request_hash", lambda request: b"h" * 32)
     before = commands(cluster)
     error = refused(cluster, token)
     assert "request" in str(error) and commands(cluster) == before

@@ -12,7 +12,7 @@ import pytest
 import raftcluster
 from raftcluster import Node, limits
 from raftcluster.errors import Rejected
-from raftcluster.membership import address_trial
+from raftcluster.membership.joining import address_trial
 from raftcluster.transport import sockets
 from tests.clusters import joined
 from tests.helpers import eventually, free_ports

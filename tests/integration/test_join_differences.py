@@ -16,8 +16,8 @@ import raftcluster
 from examples.counter import Counter
 from raftcluster.errors import LinkRefused, Rejected
 from raftcluster.lifecycle.builtin_machines import FEATURES, all_machines, schemas
-from raftcluster.membership import join
-from raftcluster.membership.join import write_request
+from raftcluster.membership.joining import join
+from raftcluster.membership.joining.join import write_request
 from raftcluster.membership.records import SCHEMA
 from raftcluster.transport import handshake
 from raftcluster.transport.certificates import Token

@@ -16,8 +16,9 @@ import raftcluster
 from examples.counter import Counter
 from raftcluster import failpoints
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
-from raftcluster.membership import decisions, generations, join_protocol
+from raftcluster.membership import decisions, generations
 from raftcluster.membership.actions import Action, NodeState
+from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.records import Generation
 from raftcluster.membership.tables import ClusterView
 from tests.clusters import SECONDS, Cluster

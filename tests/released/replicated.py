@@ -36,8 +36,8 @@ from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machines.greylist import selection
 from raftcluster.machines.greylist.lists import rules
 from raftcluster.machines.greylist.settings import Settings
-from raftcluster.membership import join_protocol
 from raftcluster.membership import machine as cluster
+from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests import checkout

@@ -66,7 +66,7 @@ FORBIDDEN = [
     ("raftcluster/machines/config/machine.py", "from time import time", "time in a file that must be pure"),
     ("raftcluster/membership/machine.py", "import uuid", "uuid in a file that must be pure"),
     (
-        "raftcluster/membership/join.py",
+        "raftcluster/membership/joining/join.py",
         "from raftcluster.hosts.search import discover",
         "membership imports raftcluster.hosts.search",
     ),
@@ -93,7 +93,7 @@ ALLOWED = [
     ("raftcluster/former_names.py", "from importlib import import_module\nrules = import_module('raftcluster.limits')"),
     ("raftcluster/greylist/api.py", "import os\nfrom raftcluster.host import Host"),
     ("raftcluster/machines/greylist/machine.py", "from raftcluster.machines import trail"),
-    ("raftcluster/membership/join.py", "from raftcluster.transport.certificates import Token"),
+    ("raftcluster/membership/joining/join.py", "from raftcluster.transport.certificates import Token"),
     ("storage/log.py", "from raftcluster import failpoints"),
     ("storage/environment.py", "import lmdb\nimport os"),
     ("transport/tls.py", "import ssl\nfrom raftcluster.transport.certificates import Token"),

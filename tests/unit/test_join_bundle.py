@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership import join
-from raftcluster.membership.join_protocol import receive_bundle
+from raftcluster.membership.joining import join
+from raftcluster.membership.joining.join_protocol import receive_bundle
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.manifests import MANIFEST, Manifest
 from raftcluster.storage.directory import DataDirectory

@@ -22,7 +22,7 @@ from raftcluster.lifecycle.destruction import finish
 from raftcluster.membership import cleanup, creation
 from raftcluster.membership.audit_trail import ATTRIBUTED
 from raftcluster.membership.certs import verify
-from raftcluster.membership.join import import_bundle, write_request
+from raftcluster.membership.joining.join import import_bundle, write_request
 from raftcluster.membership.keystore import UNNUMBERED, Keystore, StoredTrust
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftcluster.membership.admission import generation_progress
+from raftcluster.membership.joining.admission import generation_progress
 from tests.cluster_world import three
 
 

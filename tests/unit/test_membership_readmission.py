@@ -8,10 +8,10 @@ from typing import Any, cast
 import pytest
 
 from raftcluster.errors import Removed
-from raftcluster.membership import readmission
+from raftcluster.membership.joining import readmission
+from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.manifests import MANIFEST, Manifest, ManifestLink
-from raftcluster.membership.readmission import ReadmissionClient
 from raftcluster.transport.ports import Peer
 
 CHAIN = [ManifestLink(Manifest(MANIFEST, "c1", 1, 1, "x", b"", {"n1": b"p" * 32}).pack(), b"root-1", b"sig", {})]

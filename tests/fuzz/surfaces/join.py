@@ -13,9 +13,10 @@ from typing import Any, cast
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
-from raftcluster.membership import join, manifest_chain
-from raftcluster.membership.admission import Admission
-from raftcluster.membership.join_protocol import (
+from raftcluster.membership import manifest_chain
+from raftcluster.membership.joining import join
+from raftcluster.membership.joining.admission import Admission
+from raftcluster.membership.joining.join_protocol import (
     JOIN,
     JOIN_CONTEXT,
     READMISSION,

@@ -16,13 +16,13 @@ from raftcluster.arguments import to_address
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.host import Host
-from raftcluster.membership import address_trial
-from raftcluster.membership import join_protocol as protocol
 from raftcluster.membership.api import INVITE_SECONDS, Members, facts_of
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.features import lacking
 from raftcluster.membership.generations import busy, check_key_accepted
-from raftcluster.membership.join_protocol import Bundle
+from raftcluster.membership.joining import address_trial
+from raftcluster.membership.joining import join_protocol as protocol
+from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.records import Invitation, Member, differences, rejected
 from raftcluster.membership.tables import ClusterTables, ClusterView, expect

@@ -37,9 +37,10 @@ from typing import Any, Final, Self
 from raftcluster import limits
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageRefusal
-from raftcluster.membership import address_trial, manifest_chain
+from raftcluster.membership import manifest_chain
 from raftcluster.membership.features import checked
-from raftcluster.membership.join_protocol import (
+from raftcluster.membership.joining import address_trial
+from raftcluster.membership.joining.join_protocol import (
     JOIN,
     JOIN_CONTEXT,
     NONCE_BYTES,

@@ -21,7 +21,7 @@ from typing import Any
 
 from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, Unavailable
 from raftcluster.membership import manifest_chain
-from raftcluster.membership.join_protocol import (
+from raftcluster.membership.joining.join_protocol import (
     NONCE_BYTES,
     READMISSION_CONTEXT,
     field,

@@ -23,7 +23,7 @@ from raftcluster import limits
 from raftcluster.arguments import to_address
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.membership.join_protocol import field
+from raftcluster.membership.joining.join_protocol import field
 from raftcluster.membership.records import Member, rejected
 from raftcluster.membership.tables import check_address, expect
 from raftcluster.transport import sockets
