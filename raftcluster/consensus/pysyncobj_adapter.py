@@ -232,7 +232,6 @@ class Engine(_SyncObj):  # type: ignore[misc]
         self._random, self._flush = ports.random, ports.flush
         self._feed, self._apply, self._may_apply = feed, apply, may_apply
         self._election_min, self._election_max = timing.election_min, timing.election_max
-        self._check_quorum, self._append_bytes = timing.check_quorum, append_bytes
         self._peers: dict[str, EnginePeer] = {}
         self._campaign_now = False
         conf = _engine.SyncObjConf(
