@@ -21,7 +21,15 @@ from raftcluster.greylist.postfix_log import read_outgoing
 from raftcluster.host import Host
 from raftcluster.machines.greylist.machine import NAME
 from raftcluster.machines.greylist.record import Record, node_label
-from raftcluster.machines.greylist.rules import ANY_NETWORK, key_of, normal_recipient, normal_sender, pack_triplet
+from raftcluster.machines.greylist.rules import (
+    ANY_NETWORK,
+    CONTROL,
+    key_of,
+    normal_recipient,
+    normal_sender,
+    pack_triplet,
+    to_bytes,
+)
 
 log = logging.getLogger("raftcluster.greylist")
 
@@ -81,6 +89,8 @@ class Correspondents:
 
 def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
     """The packed triplet of the answer to a mail; empty if none is expected."""
+    if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
+        return b""
     try:
         user, correspondent = mailbox_of(normal_recipient(sender)), plain_address(normal_sender(recipient))
     except Rejected:
