@@ -16,6 +16,8 @@ from hypothesis import HealthCheck, settings
 from raftcluster.consensus import pysyncobj_adapter
 from tests import jitter
 
+pytest_plugins = ["tests.real_nodes"]
+
 BUSY = (HealthCheck.too_slow,)  # a machine with other work is no finding, nor is a deadline that it made us miss
 SEARCH = settings(deadline=None, suppress_health_check=BUSY, print_blob=True, derandomize=False)
 settings.register_profile("default", SEARCH, derandomize=True, database=None)  # the same examples in every run

@@ -2,11 +2,15 @@
 
 import logging
 
+import pytest
+
 from raftcluster import limits, read_events
 from raftcluster.node.alarms import monitor
 from raftcluster.transport import sockets
 from tests.clusters import SECONDS, Cluster, joined
 from tests.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def events(path, code):

@@ -17,6 +17,8 @@ from raftcluster import Node, Rejected, Service, Worker
 from raftcluster.arguments import to_address
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org", "deadline": 60}
 ANYWHERE = {"listen": "127.0.0.1:0", "advertise": "127.0.0.1:9777"}
 

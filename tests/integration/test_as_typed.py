@@ -22,6 +22,8 @@ from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient, request
 from tests.zones import BERLIN, zone
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def new_service(folder: Path) -> Service:
     raftcluster.init(folder / "mx1", cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))

@@ -32,6 +32,8 @@ from raftcluster.server.policy.server import PolicyServer
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 IDENT = bytes(range(16))
 MAIL: dict[str, Any] = {"client": "192.0.2.9", "sender": "a@example.net", "recipient": "b@example.org"}
 

@@ -32,6 +32,8 @@ from raftcluster.storage.tables import LmdbTableStore
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def single(path: Path, lab: bool = True) -> Path:
     raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=lab)

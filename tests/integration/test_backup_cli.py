@@ -19,6 +19,8 @@ from raftcluster.errors import Refusal
 from raftcluster.server.client import Client
 from tests.helpers import free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def run(directory: Path, *arguments: str, given: str = "") -> Result:
     return CliRunner().invoke(main, ["-C", str(directory), *arguments], input=given)

@@ -15,6 +15,8 @@ from raftcluster.cli.main import main
 from raftcluster.lifecycle.backup.schedule import DAY, KEY, ScheduledBackups
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 @pytest.fixture
 def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -26,6 +26,8 @@ from tests.cluster_nodes import PRODUCT, SCHEMA, Cluster, Running, port
 from tests.helpers import eventually
 from tests.hierarchy import Forge
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 SECONDS = 60.0
 
 

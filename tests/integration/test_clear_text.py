@@ -22,6 +22,8 @@ from tests.clusters import SECONDS
 from tests.helpers import eventually, free_ports
 from tests.tap import Tap
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 MARKER = b"this passes in clear text"
 
 

@@ -16,6 +16,8 @@ from raftcluster.cli.main import main
 from raftcluster.server.call_server import ControlServer
 from tests.clusters import Cluster
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 encodings = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"])
 
 

@@ -24,6 +24,8 @@ from raftcluster.server.client import Client
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 LARGE = 600_000
 ROUNDS = 12
 

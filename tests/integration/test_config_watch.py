@@ -6,11 +6,15 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 from raftcluster import Node
 from raftcluster.codec import Value
 from raftcluster.machines.config.machine import ConfigVersion
 from tests.clusters import Cluster
 from tests.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 BURST = 600  # more than twice `LOG_KEEP_ENTRIES`: who was away for so long needs a snapshot
 

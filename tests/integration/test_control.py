@@ -30,6 +30,8 @@ from raftcluster.server.client import Client
 from tests.helpers import eventually
 from tests.local_node import LocalNode
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 @pytest.fixture
 def node() -> LocalNode:

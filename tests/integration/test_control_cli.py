@@ -28,6 +28,8 @@ from raftcluster.membership.tables import ClusterView
 from raftcluster.server.call_server import ControlServer
 from tests.local_node import LocalNode
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 Run = Callable[..., Result]
 
 

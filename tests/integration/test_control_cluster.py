@@ -20,6 +20,8 @@ from raftcluster.server.client import Client
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NAMES = ("mx1", "mx2", "mx3")
 
 

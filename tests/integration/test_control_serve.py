@@ -17,6 +17,8 @@ from tests.children import Child
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 
 

@@ -7,9 +7,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from raftcluster import limits
 from tests.clusters import Cluster
 from tests.counted_work import Sent, count
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 CHECKS: Final = 6_000
 IN_FLIGHT: Final = 256

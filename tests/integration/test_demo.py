@@ -18,6 +18,8 @@ import pytest
 
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 DEMO = Path(__file__).parents[2] / "examples" / "demo.py"
 
 

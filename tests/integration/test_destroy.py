@@ -20,7 +20,7 @@ from raftcluster.storage.directory import archive
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("impatient")
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 
 
 @pytest.fixture

@@ -17,6 +17,8 @@ from raftcluster.server.client import Client
 from tests.children import Child
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 STEPS = [
     "destroy.record.before",

@@ -18,6 +18,8 @@ from tests.features import requested_features
 from tests.helpers import eventually, free_ports
 from tests.local_host import LocalHost
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 PAGES = [ROOT / "docs" / "embed.md", ROOT / "docs" / "state-machines.md"]
 JOIN, TESTS = "raftcluster.join(", "@pytest.fixture"
 """What the programs that do not run in the first host's process contain."""

@@ -16,6 +16,8 @@ from raftcluster import Node, Refusal
 from raftcluster.storage import environment
 from raftcluster.transport import interpreter, mint
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 RENEW = """
 import raftcluster
 raftcluster.init("node", cluster="c", node="mx1", listen="127.0.0.1:0", advertise="127.0.0.1:9777")

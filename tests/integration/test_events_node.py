@@ -16,6 +16,8 @@ from raftcluster.errors import Rejected, StorageRefusal
 from raftcluster.records.events import log
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def names(path: Path) -> list[str]:
     return [each["event"] for each in raftcluster.read_events(path)]

@@ -20,6 +20,8 @@ from tests.helpers import eventually, free_ports
 from tests.served import Cluster
 from tests.smtp_server import SmtpServer
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 CLIENT = b"client.test\x004\x00\x19192.0.2.7\x00"
 
 

@@ -19,6 +19,8 @@ from tests.crashes import deaths
 from tests.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster, Refused, places
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NODES = 3
 BEFORE = 20
 """Acknowledgements of each node before the crash."""

@@ -17,6 +17,8 @@ from tests.crashes import deaths
 from tests.crashes.cluster import Cluster, places
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NODES = 3
 GONE_SECONDS = 100.0
 """A node that waits for one that does not come back gives up before."""

@@ -15,6 +15,8 @@ from tests.clusters import Cluster
 from tests.features import requested_features
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 FEATURE = "testing.next"
 LIBRARY_FEATURE = "raftcluster.next"
 SECONDS = 60.0

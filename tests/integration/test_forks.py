@@ -19,6 +19,8 @@ from tests.checkout import ROOT
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 OWNER = """
 import os, sys, time
 from raftcluster import Service

@@ -18,6 +18,8 @@ from tests.children import Child
 from tests.helpers import eventually, free_ports
 from tests.rollover.load import Load
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 SECONDS = 90.0
 PER_SECOND = 100.0
 COMMAND = (sys.executable, "-m", "raftcluster.cli")

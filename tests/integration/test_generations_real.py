@@ -18,6 +18,8 @@ from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually, free_ports
 from tests.integration.test_full_life import COMMAND, ENVIRONMENT, Host
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 PHASES = ("collect", "trust", "switch")
 
 

@@ -14,6 +14,8 @@ from raftcluster.server.policy.server import PolicyServer
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 @pytest.mark.parametrize("replicate", [True, False])
 def test_a_domain_that_sqlgrey_knew_passes(tmp_path: Path, replicate: bool) -> None:

@@ -6,9 +6,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftcluster import Node, Verdict
 from tests.clusters import Cluster
 from tests.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 SECONDS = 60.0
 DELAY = 2

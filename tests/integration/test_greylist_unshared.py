@@ -7,9 +7,13 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftcluster import Node, Verdict, limits
 from tests.clusters import Cluster
 from tests.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 SECONDS = 60.0
 DELAY = 1.0

@@ -29,6 +29,8 @@ from raftcluster.transport.connect import dial_rooted
 from tests.cluster_nodes import PRODUCT, SCHEMA, Cluster, Running, port
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def commands(cluster: Cluster) -> int:
     """How many there were, but for what members report of themselves, whenever it is."""

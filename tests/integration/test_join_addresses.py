@@ -17,6 +17,8 @@ from raftcluster.transport import sockets
 from tests.clusters import joined
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 HERE = "127.0.0.1"
 
 

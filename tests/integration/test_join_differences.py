@@ -24,6 +24,8 @@ from raftcluster.transport.certificates import Token
 from tests.helpers import eventually, free_ports
 from tests.served import PRODUCT, SECONDS, Cluster
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -9,6 +9,8 @@ import pytest
 
 from tests.crashes.cluster import Cluster, places
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NODES = 3
 ROUNDS = 20
 ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed

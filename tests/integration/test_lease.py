@@ -17,6 +17,8 @@ from raftcluster.transport.mesh import Mesh
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 RUNS = 12
 
 

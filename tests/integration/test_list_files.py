@@ -6,12 +6,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from raftcluster.cli.main import main
 from raftcluster.server.call_server import ControlServer
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_path: Path) -> None:

@@ -27,6 +27,8 @@ from tests.clusters import SECONDS, Cluster
 from tests.fuzz import commands
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 class Key(dict[str, int]):
     def __hash__(self) -> int:  # type: ignore[override]

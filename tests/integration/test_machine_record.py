@@ -22,6 +22,8 @@ from tests.checkout import ROOT
 from tests.children import Child
 from tests.helpers import free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 SECONDS = 60.0
 COUNT = 10
 

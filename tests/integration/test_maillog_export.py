@@ -26,6 +26,8 @@ from tests.helpers import eventually, free_ports
 from tests.local_host import MemoryRows
 from tests.receivers import DatagramReceiver, StreamReceiver
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 FACTS = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
 VERDICT = Verdict("defer", "new", 300, 0, None, False, "wait")

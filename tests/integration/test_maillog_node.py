@@ -16,6 +16,8 @@ from raftcluster.server.worker import Worker
 from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 MARK = "helo-7c1f0b.example.net"
 
 

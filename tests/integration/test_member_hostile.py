@@ -29,6 +29,8 @@ from tests.clusters import Cluster
 from tests.helpers import eventually
 from tests.integration.meshes import PATIENCE_SECONDS, Client, client, context
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 LAST = 2**62 - 1
 MIB = 1024 * 1024
 

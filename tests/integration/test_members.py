@@ -16,6 +16,8 @@ from raftcluster.server.protocol import describe, revive
 from tests.clusters import SECONDS, Cluster, joined
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 class Load:
     """Counts at one node until it is stopped; records acknowledged and unknown outcomes."""

@@ -27,6 +27,8 @@ from tests.hierarchy import Hierarchy
 from tests.integration.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, Turned, descriptors, until
 from tests.tap import Tap
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 HIERARCHY = Hierarchy(["a", "b", "c"])
 
 

@@ -41,6 +41,8 @@ from tests.integration.meshes import (
     until,
 )
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 DAYS = datetime.timedelta(days=1)
 
 

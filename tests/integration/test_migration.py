@@ -26,6 +26,8 @@ from raftcluster.lifecycle import backup, builtin_machines
 from tests.clusters import SECONDS, Cluster, joined
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 Program = Sequence[StateMachine | Migration]
 STEP = 1_000_000
 FEW_ROWS, ROWS = 30 * limits.PURGE_ROWS, 150 * limits.PURGE_ROWS

@@ -25,6 +25,8 @@ from raftcluster.errors import AddressInUse, OutcomeUnknown, Refusal, Rejected, 
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 class Boom:
     """A machine that fails in every way that a machine can."""

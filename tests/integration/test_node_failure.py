@@ -18,6 +18,8 @@ from raftcluster.storage.tables import LmdbTableStore
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 SECONDS = 60.0
 Answers = SimpleQueue[tuple[Value | None, RaftclusterError | None]]
 

@@ -20,6 +20,8 @@ from tests.children import Child
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 COUNT = 60
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from tests.helpers import free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 OLD_BUILD = """
 import fcntl, os, sys
 for module in (fcntl, os):

@@ -25,6 +25,8 @@ from tests.helpers import eventually
 from tests.local_host import LocalHost
 from tests.policy_client import PolicyClient, request
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 DELAY_MS = 180_000
 
 

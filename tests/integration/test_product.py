@@ -15,6 +15,8 @@ from raftcluster.membership.product import FEATURE
 from tests.clusters import SECONDS, Cluster, joined
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 FORMER = "mail-gateway/4.2"
 NEW = "mail-fortress/5.0"
 

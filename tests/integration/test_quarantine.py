@@ -21,6 +21,8 @@ from tests.served import Cluster as Gateways
 from tests.served import Served, retried
 from tests.smtp_server import SmtpServer
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 KEY = b"the product's own key, 32 bytes."
 MESSAGE = b"To: spoofed@example.com\r\nCc: c@example.com\r\nBcc: d@example.com\r\nResent-To: e@example.com\r\n\r\n.\r\n"
 CLAIM_SECONDS = 4.0

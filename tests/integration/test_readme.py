@@ -10,6 +10,8 @@ import pytest
 import raftcluster
 from tests.checkout import ROOT
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 DIRECTORY = "/var/lib/raftcluster"
 
 

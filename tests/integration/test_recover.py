@@ -31,7 +31,7 @@ from raftcluster.transport.connect import dial_rooted
 from tests.clusters import Cluster
 from tests.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("impatient")
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 
 
 class Lost:

@@ -24,7 +24,7 @@ from raftcluster.membership.tables import ClusterView
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("impatient")
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 
 MOVE = "rejoin.move"
 

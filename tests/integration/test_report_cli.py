@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from click.testing import CliRunner, Result
 
 import raftcluster
@@ -13,6 +14,8 @@ from raftcluster.cli.main import main
 from raftcluster.server.call_server import ControlServer
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 

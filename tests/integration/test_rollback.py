@@ -11,6 +11,8 @@ from raftcluster.lifecycle.backup.recovery import recover
 from tests.clusters import SECONDS, Cluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def copy(cluster, *numbers):
     """Copy while all of them are stopped, so that no copy has a receipt that is later than another copy."""

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.rollover.life import live
 from tests.served import Patient
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 PER_SECOND = 200.0
 

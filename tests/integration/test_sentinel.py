@@ -10,6 +10,8 @@ from tests.helpers import eventually
 from tests.integration.test_rejoin import wait_until_all_vote
 from tests.integration.test_verify import RECORDS, Own, check, flipped, load, rewrite
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 OFTEN = Timing(compare=0.05)
 
 

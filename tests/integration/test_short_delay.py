@@ -16,6 +16,8 @@ from tests.clusters import SECONDS, Cluster
 from tests.features import requested_features
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 
 

@@ -19,6 +19,8 @@ from tests.helpers import eventually
 from tests.policy_client import PolicyClient
 from tests.served import SECONDS, Cluster, Served, retried
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 DECIDED = "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in "
 UNDECIDED = {"pass": "DUNNO", "defer": "DEFER_IF_PERMIT 4.3.0 "}
 """By `on_unavailable`."""

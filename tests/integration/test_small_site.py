@@ -19,6 +19,8 @@ from raftcluster.greylist.verdict import Verdict
 from tests.clusters import Cluster, joined
 from tests.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 
 def check(node: Node, number: int, deadline: float = 30.0) -> Verdict:
     recipient = f"r{number}@example.org"

@@ -11,6 +11,8 @@ from raftcluster.storage.digest import digest
 from tests.clusters import Cluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 

@@ -7,12 +7,15 @@ import socket
 from pathlib import Path
 from uuid import uuid4
 
+import pytest
 from click.testing import CliRunner
 
 from raftcluster.cli.main import main
 from tests.helpers import eventually, free_ports
 from tests.name_server import NameServer
 from tests.served import Served
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def ask(node: Served, client: str, sender: str) -> str:

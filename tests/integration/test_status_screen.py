@@ -10,8 +10,12 @@ import termios
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pytest
+
 import raftcluster
 from tests.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def test_the_screen_fits_outlasts_a_restart_and_is_restored(tmp_path: Path) -> None:

@@ -17,6 +17,8 @@ from tests.helpers import eventually
 from tests.rollover.load import Load
 from tests.served import SECONDS, Cluster, Patient, Served
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NEWER = "raftcluster/0.2"
 FEATURE = "testing.next"
 PER_SECOND = 100.0

@@ -27,6 +27,8 @@ from raftcluster.server.call_server import ControlServer
 from tests.clusters import NO_SENTINEL, Cluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 RECORDS = "greylist.records"
 CHECKS_PER_SECOND = 500
 WORKERS = 40

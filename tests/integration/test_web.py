@@ -31,6 +31,8 @@ from tests.helpers import eventually, free_ports
 from tests.policy_client import PolicyClient
 from tests.web_client import WebClient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 PRIVATE = ("/metrics", "/overview", "/report/1d", "/report/7d")
 
 

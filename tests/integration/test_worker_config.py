@@ -18,6 +18,8 @@ from raftcluster.machines.config.rules import InvalidValue
 from raftcluster.server import worker_config
 from tests.local_node import LocalNode
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 NODE_ONLY = {
     "config": set(),
     "config.local": {"guard", "values"},

@@ -41,6 +41,8 @@ from raftcluster.server.worker import Worker
 from tests.helpers import eventually, no_more_threads
 from tests.local_node import LocalNode
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 FIELDS = [*MAIL.values(), None, None, False, False, 2.0]
 

@@ -1,4 +1,4 @@
-"""Fixtures for tests of nodes in one process."""
+"""Fixtures for tests of real nodes. A file of such tests has `pytestmark = pytest.mark.usefixtures("real_nodes")`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raftcluster.membership.api import Members
 from raftcluster.membership.reconciler import Reconciler
 
 
-@pytest.fixture(autouse=True, scope="module")
+@pytest.fixture(scope="module")
 def looks_often() -> Iterator[None]:
     """Nodes of one process look every fifth of a second at what the cluster's record wants of them. What nothing wakes them for
     waits for that look: the last step of each generation, of which every cluster that is made has some."""
@@ -29,7 +29,7 @@ def looks_often() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(autouse=True, scope="module")
+@pytest.fixture(scope="module")
 def enough_disk_space() -> Iterator[None]:
     """The free space of the host that runs the tests raises no alarm."""
     with pytest.MonkeyPatch.context() as patch:
@@ -59,7 +59,7 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
     }
 
 
-@pytest.fixture(autouse=True, scope="module")
+@pytest.fixture(scope="module")
 def waits_long() -> Iterator[None]:
     """A call without a deadline waits for half a minute: on a machine with other work a change of leader may take longer than
     `CALL_SECONDS`, and is no finding. Tests of deadlines name theirs."""
@@ -71,6 +71,11 @@ def waits_long() -> Iterator[None]:
         patch.setitem(Members.enable_feature.__kwdefaults__, "deadline", 2 * PATIENCE_SECONDS)  # type: ignore[arg-type]
         patch.setattr(limits, "CALL_SECONDS", PATIENCE_SECONDS)
         yield
+
+
+@pytest.fixture(scope="module")
+def real_nodes(looks_often: None, enough_disk_space: None, waits_long: None) -> None:
+    """Make the nodes of this process independent of the speed and the free space of the host."""
 
 
 @pytest.fixture
