@@ -1,4 +1,4 @@
-"""The benchmarks. Their mail is made up, so their nodes ask no name server but one on loopback: see tests/name_server.py."""
+"""The benchmarks. Their mail is made up, so their nodes ask no name server but one on loopback: see tests/support/name_server.py."""
 
 import os
 

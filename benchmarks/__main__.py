@@ -27,7 +27,7 @@ from benchmarks.peers.postgrey import Postgrey
 from benchmarks.peers.redis import Redis
 from benchmarks.peers.valkey import Valkey
 from benchmarks.rounds import Plan, Rounds
-from tests import counted_work
+from tests.support import counted_work
 
 DIRECTORY = Path(__file__).parent.parent / "build" / "bench"
 SYSTEMS: list[tuple[str, Callable[[Path], Peer]]] = [

@@ -33,7 +33,7 @@ from raftcluster import Node, Service, Worker
 from raftcluster.consensus import ports, replica
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.greylist.verdict import Verdict
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 RECIPIENT = "recipient@example.test"
 CLIENT = "192.0.2.7"

@@ -19,8 +19,8 @@ from typing import Any, Final
 from raftcluster import Node
 from raftcluster.greylist.lists.api import GreylistLists
 from raftcluster.machines.greylist.lists.machine import ListsMachine
-from tests.clusters import Cluster
-from tests.local_host import LocalHost
+from tests.support.clusters import Cluster
+from tests.support.local_host import LocalHost
 
 SEED: Final = 1
 WARM_PAIRS: Final = 5

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 import raftcluster
 from benchmarks.table import Load
 from raftcluster import Node
-from tests.helpers import free_ports
-from tests.receivers import StreamReceiver
+from tests.support.helpers import free_ports
+from tests.support.receivers import StreamReceiver
 
 MODES: Final = ("off", "on", "exported")
 

@@ -15,8 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 COMMAND = str(Path(sys.executable).parent / "raftcluster")
 FILL = r"""

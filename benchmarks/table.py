@@ -20,7 +20,7 @@ import raftcluster
 from benchmarks.filling import DAY_MS, bring, cluster_now
 from raftcluster import Node, Verdict
 from raftcluster.errors import RaftclusterError
-from tests.helpers import eventually, free_ports
+from tests.support.helpers import eventually, free_ports
 
 IN_FLIGHT: Final = 64
 ROUNDS: Final = 3

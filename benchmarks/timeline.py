@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster import limits
-from tests.helpers import eventually
 from tests.rollover.load import Load
-from tests.served import SECONDS, Cluster, Served, retried
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Cluster, Served, retried
 
 CHECKS_A_SECOND: Final = 500.0
 STEP_SECONDS: Final = 5.0

@@ -14,9 +14,9 @@ from click.testing import CliRunner
 from hypothesis import HealthCheck, settings
 
 from raftcluster.consensus import pysyncobj_adapter
-from tests import jitter
+from tests.support import jitter
 
-pytest_plugins = ["tests.real_nodes"]
+pytest_plugins = ["tests.support.real_nodes"]
 
 BUSY = (HealthCheck.too_slow,)  # a machine with other work is no finding, nor is a deadline that it made us miss
 SEARCH = settings(deadline=None, suppress_health_check=BUSY, print_blob=True, derandomize=False)

@@ -14,7 +14,7 @@ import psutil
 import trustme
 
 from benchmarks.load import Meter, Sample, Window, quantiles, sender_word
-from tests.children import Child
+from tests.support.children import Child
 
 SLACK_SECONDS = 30.0
 SOURCES = Path(__file__).parent.parent

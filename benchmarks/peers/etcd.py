@@ -19,8 +19,8 @@ import psutil
 from benchmarks import targets
 from benchmarks.load import HEADLINE, IN_FLIGHT, Row, Sample, Window
 from benchmarks.peers import client
-from tests.children import Child
-from tests.helpers import free_ports
+from tests.support.children import Child
+from tests.support.helpers import free_ports
 
 NODES = 3
 BATCH = 64  # checks in one transaction; etcd's default limit is 128 operations

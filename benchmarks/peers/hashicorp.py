@@ -13,8 +13,8 @@ from benchmarks import targets
 from benchmarks.load import IN_FLIGHT, Row, Sample, Window
 from benchmarks.peers import client
 from benchmarks.peers.ours import NODES, START_SECONDS, Ours
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 AT_LEADER = "hashicorp/raft, callers at the leader"
 

@@ -23,9 +23,9 @@ from benchmarks.filling import finish_sweep
 from benchmarks.load import HEADLINE, IN_FLIGHT, Meter, Row, Sample, Window, quantile, quantiles
 from benchmarks.peers import client
 from raftcluster import limits
-from tests.children import Child
-from tests.helpers import eventually, free_ports
-from tests.policy_client import PolicyClient
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
 
 NODES = 3
 POLICY_LEVELS = (1, 8, 64)

@@ -15,8 +15,8 @@ from typing import Any
 
 from benchmarks.load import Row, Sample, Window
 from benchmarks.peers import client
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 NODES = 3
 LEVELS = (1, 8, 64, 256)  # a process each

@@ -13,8 +13,8 @@ from typing import Any
 from benchmarks import targets
 from benchmarks.load import Row, Sample, Window
 from benchmarks.peers import client
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 LEVELS = (1, 8, 64)
 START_SECONDS = 30.0

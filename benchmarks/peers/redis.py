@@ -18,8 +18,8 @@ import psutil
 
 from benchmarks.load import HEADLINE, IN_FLIGHT, Row, Sample, Window
 from benchmarks.peers import client
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 NODES = 3
 BATCH = 64

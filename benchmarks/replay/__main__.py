@@ -12,7 +12,7 @@ from benchmarks.replay import greylisters
 from benchmarks.replay.delivery import deliver
 from benchmarks.replay.figures import compare
 from benchmarks.replay.traffic import MailDay
-from tests.helpers import memory
+from tests.support.helpers import memory
 
 
 def main() -> None:

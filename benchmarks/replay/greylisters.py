@@ -19,9 +19,9 @@ from benchmarks.replay.traffic import MailDay
 from raftcluster import limits
 from raftcluster.greylist import allowed_clients
 from raftcluster.server.service import Service
-from tests.children import Child
-from tests.helpers import eventually, free_ports
-from tests.name_server import NameServer
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.name_server import NameServer
 
 DELAY = 300
 PATIENCE = 30.0  # Real seconds for an answer: the load of the machine must not change a verdict.

@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftcluster import read_events
-from tests.helpers import eventually
-from tests.policy_client import PolicyClient
-from tests.served import SECONDS, Cluster, Served
+from tests.support.helpers import eventually
+from tests.support.policy_client import PolicyClient
+from tests.support.served import SECONDS, Cluster, Served
 
 TARGET_SECONDS = 10.0
 

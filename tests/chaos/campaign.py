@@ -16,7 +16,7 @@ from tests.chaos.cluster import RULES, SETTLE_SECONDS, Cluster
 from tests.chaos.faults import KINDS, Kind
 from tests.checkers.gaps import Loss
 from tests.checkers.tables import Digest
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 PAUSE_SECONDS = (0.1, 0.5)
 LONG_FAULTS = 200

@@ -17,7 +17,7 @@ from tests.chaos.nodes import PORT, NodeProcess, Refused, Silent
 from tests.chaos.volumes import FaultyVolume, Volume
 from tests.checkers.gaps import Loss
 from tests.checkers.greylisting import Rules
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 T = TypeVar("T")
 

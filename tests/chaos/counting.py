@@ -19,7 +19,7 @@ from tests.chaos.analysis import History
 from tests.chaos.cluster import SETTLE_SECONDS, Cluster
 from tests.chaos.failover import Kill, led
 from tests.chaos.nodes import NodeProcess, Refused, Silent
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 TRIPLETS: Final = 40
 SETTINGS: Final = {"delay": 4, "window": 6 * 3600, "life": 7 * 24 * 3600, "auto_allow": 0}

@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftcluster.errors import RaftclusterError
-from tests.helpers import eventually
-from tests.served import SECONDS, Cluster, Served, retried
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Cluster, Served, retried
 
 SERVE = (
     "import os, raftcluster.failpoints as points, raftcluster.cli.main as cli; "

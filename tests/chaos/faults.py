@@ -14,7 +14,7 @@ from raftcluster import OutcomeUnknown, Unavailable
 from tests.chaos.cluster import START_SECONDS, Cluster
 from tests.chaos.nodes import NodeProcess, Refused
 from tests.chaos.volumes import FaultyVolume
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 FELT_SECONDS = 90.0
 DAY_SECONDS = 86400.0

@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 
 from tests.chaos.switch import DEVICE
-from tests.children import Child
+from tests.support.children import Child
 
 COMMAND_SECONDS = 60.0
 ANSWER_SECONDS = 60.0

@@ -16,9 +16,9 @@ import psutil
 
 from tests.chaos.network import Network
 from tests.chaos.volumes import Volume
-from tests.checkout import ROOT
-from tests.children import Child
-from tests.helpers import eventually
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 PORT = 9777
 ANSWER_SECONDS = 60.0

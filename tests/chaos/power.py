@@ -22,10 +22,10 @@ from random import Random
 from typing import NamedTuple
 
 from tests.chaos.volumes import FaultyVolume
-from tests.crashes import deaths
-from tests.crashes.account import LOST
-from tests.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster
-from tests.helpers import eventually
+from tests.support.crashes import deaths
+from tests.support.crashes.account import LOST
+from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster
+from tests.support.helpers import eventually
 
 NODES = 3
 BEFORE = (20, 250)

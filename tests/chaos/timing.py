@@ -24,7 +24,7 @@ from tests.chaos.cluster import SETTLE_SECONDS, Cluster
 from tests.chaos.faults import DAY_SECONDS, off_by
 from tests.chaos.nodes import NodeProcess, Refused, Silent
 from tests.checkers.greylisting import Rules
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 RULES = Rules(delay=10, tolerance=0.0)
 SETTINGS = {"delay": RULES.delay, "window": 6 * 3600, "life": 7 * 24 * 3600, "auto_allow": 0}

@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.children import Child
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 ANSWER_SECONDS = 60.0
 MOUNT_SECONDS = 60.0

@@ -20,8 +20,8 @@ from types import TracebackType
 
 import psutil
 
-from tests.children import Child
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 COMMAND_SECONDS = 60.0
 LINK = "eth0"

@@ -13,8 +13,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from tests.children import Child
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 DAEMON: Final = "/lib/systemd/systemd-journald"
 SECONDS: Final = 60.0

@@ -15,10 +15,10 @@ from typing import Final
 
 import psutil
 
-from tests.checkout import ROOT
-from tests.children import Child
 from tests.e2e.hosts import COMMAND_SECONDS, Hosts
-from tests.helpers import eventually
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 BOOT: Final = """
 set -e

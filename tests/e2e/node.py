@@ -12,9 +12,9 @@ from typing import Any
 
 from raftcluster import Unavailable
 from raftcluster.server.client import Client
-from tests.children import Child
 from tests.e2e.hosts import COMMAND_SECONDS, Hosts
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 PORT = 9777
 READY_SECONDS = 60.0

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import psutil
 
-from tests.children import STOP_SECONDS, Child
 from tests.e2e.hosts import Hosts
-from tests.helpers import eventually
+from tests.support.children import STOP_SECONDS, Child
+from tests.support.helpers import eventually
 
 PORT = 25
 START_SECONDS = 60.0

@@ -11,8 +11,8 @@ from typing import Any, Final, Self
 
 import trustme
 
-from tests.children import Child
-from tests.helpers import eventually, free_ports
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 SECONDS: Final = 60.0
 CONFIGURATION: Final = """

@@ -18,7 +18,7 @@ from tests.e2e import ssh
 from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 KEYS: Final = "/root/keys"
 MARK: Final = "/root/begun"

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from tests.children import Child
 from tests.e2e.machines import Machine
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 SECONDS: Final = 60.0
 CONFIG: Final = """

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from tests.children import Child
 from tests.e2e.capture import Capture
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND, settle
-from tests.helpers import SEED, eventually
-from tests.integration.test_clear_text import generic, seen, spelled, spelled_token
+from tests.membership.test_clear_text import generic, seen, spelled, spelled_token
+from tests.support.children import Child
+from tests.support.helpers import SEED, eventually
 
 PORTS = {"mx1": 9771, "mx2": 9772, "mx3": 9773}
 OPEN_PORT = 9799

@@ -9,7 +9,7 @@ from raftcluster.hosts.discovery.keepalived import Keepalived
 from raftcluster.hosts.discovery.pacemaker import conf_nodes
 from raftcluster.hosts.discovery.provider import Inquiry, Site
 from tests.e2e.hosts import Hosts
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 KEEPALIVED = r"""
 $PEER=10.77.${NET}.1

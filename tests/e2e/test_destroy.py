@@ -13,7 +13,7 @@ import pytest
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode, settle
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 FOREIGN = """
 table inet filter {

@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 NUMBERS = (1, 2, 3)
 COROSYNC = """

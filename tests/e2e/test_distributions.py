@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.e2e.installed import check_libraries, is_deferred, unit_property
 from tests.e2e.machines import debian
 from tests.e2e.site import PASSWORD, PREFIX, USER, bare
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 PYTHON_312 = """
 cd "$(python3.12 -c 'import sys; print(sys.base_prefix)')"

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests import checkout
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
-from tests.helpers import eventually
-from tests.name_server import NameServer
+from tests.support import checkout
+from tests.support.helpers import eventually
+from tests.support.name_server import NameServer
 
 BOX = f"box@{DOMAIN}"
 

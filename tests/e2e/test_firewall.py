@@ -13,7 +13,7 @@ from raftcluster.hosts.firewall.foreign_rules import obstacles
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import PORT, RaftNode, settle
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 STRANGER, NEWCOMER = 3, 4
 FOREIGN = """

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.children import Child
 from tests.e2e import fixed_policy
 from tests.e2e.hosts import Hosts
 from tests.e2e.postfix import DOMAIN, PORT, Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 POLICY_PORT = 10023
 POLICY = f"check_policy_service {{ inet:127.0.0.1:{POLICY_PORT}, timeout=5s, default_action=DUNNO }}"

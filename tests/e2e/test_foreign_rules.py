@@ -16,7 +16,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import LocalShell
 from tests.e2e.hosts import Hosts
-from tests.helpers import SEED
+from tests.support.helpers import SEED
 
 PORT = 9777
 CHAINS = "table inet t {{ chain empty {{ }}; chain input {{ type filter hook input priority 0; {}; }}; }}"

@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode, settle
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 DELAY_SECONDS = 3
 LONG_SECONDS = 600  # nobody passes before it is DELAY_SECONDS again, however slow the machine

@@ -13,12 +13,12 @@ import pytest
 
 from raftcluster.records.events.catalogue import SEVERITIES
 from raftcluster.records.maillog.formats import KINDS
-from tests.checkout import ROOT
-from tests.children import Child
 from tests.e2e.journal import Journal
 from tests.e2e.node import COMMAND
-from tests.helpers import eventually, free_ports
-from tests.policy_client import PolicyClient
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
 
 HOSTILE = """
 from pathlib import Path

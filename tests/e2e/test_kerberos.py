@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.e2e.site import PREFIX, USER, bare
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 REALM = "EXAMPLE.ORG"
 TICKET_PASSWORD = "kaartje-8812"

@@ -15,7 +15,7 @@ from raftcluster.hosts.remote.shell import CommandResult
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
 from tests.e2e import ssh
 from tests.e2e.site import KEYS, PASSWORD, USER, Site, bare
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 GREETINGS = {
     "bash": (".bashrc", "printf Hello; echo Hello >&2; trap 'echo Bye' EXIT\n"),

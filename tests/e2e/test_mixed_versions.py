@@ -16,11 +16,11 @@ import pytest
 
 from raftcluster.feature_gate import FEATURE_OF
 from raftcluster.machines.greylist.settings import ANY_DELAY
-from tests.checkout import ROOT
-from tests.children import Child
-from tests.helpers import eventually, free_ports
 from tests.released import member, source
 from tests.released.member import SECONDS
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
 
 MARKS = (f"mark{n}" for n in count())
 PREMATURE = [

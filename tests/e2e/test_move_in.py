@@ -13,11 +13,11 @@ import pytest
 
 from raftcluster import Rejected
 from raftcluster.greylist.predecessors import redis_db
-from tests.children import Child
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 KNOWN = ("192.0.2.7", "anna@example.net")
 SAME_CLIENT = ("192.0.2.7", "bert@example.com")

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from raftcluster.cli.main import main
-from tests.helpers import eventually
-from tests.served import Cluster, Served
+from tests.support.helpers import eventually
+from tests.support.served import Cluster, Served
 
 USER, READERS, EDITORS = 61_000, 61_001, 61_002
 AS_USER = f"""

@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.hosts import Hosts
 from tests.e2e.installed import check_libraries, is_deferred, unit_property
 from tests.e2e.machines import Machine, debian
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 HOME = "/usr/lib/raftcluster"
 FILES = r"""

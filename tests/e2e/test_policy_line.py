@@ -11,11 +11,11 @@ import pytest
 
 from raftcluster.machines.greylist.rules import Action
 from raftcluster.server.policy.postfix import postfix_line
-from tests import checkout
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
 from tests.e2e.postfix import DOMAIN, PORT, Postfix, Reply, SystemLog
-from tests.helpers import eventually
+from tests.support import checkout
+from tests.support.helpers import eventually
 
 UNANSWERED = "inet:127.0.0.1:10023"
 RESTRICTION = re.compile(r"""check_policy_service\s+(?:\{(?:[^{}]|\{[^{}]*\})*\}|[^\s`'"]+)""")

@@ -23,10 +23,10 @@ from raftcluster.greylist.api import Greylist
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.server.policy.server import PolicyServer
-from tests.children import Child
-from tests.helpers import eventually, free_ports
-from tests.local_host import LocalHost
-from tests.policy_client import PolicyClient
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.local_host import LocalHost
+from tests.support.policy_client import PolicyClient
 
 START_SECONDS: Final = 60.0
 USER: Final = "postgrey"

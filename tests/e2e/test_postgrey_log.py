@@ -15,8 +15,8 @@ import raftcluster
 from raftcluster.cli.main import main
 from raftcluster.server.client import Client
 from tests.e2e.test_postgrey import Row, postgrey
-from tests.helpers import eventually, free_ports
-from tests.policy_client import PolicyClient
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
 
 BOT = {"client_address": "203.0.113.9", "client_name": "unknown", "sender": "bot@example.com"}
 FIRST: list[dict[str, str]] = [

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.power import lying, run
-from tests.crashes.account import LOST
-from tests.helpers import SEED
+from tests.support.crashes.account import LOST
+from tests.support.helpers import SEED
 
 SECONDS = 20.0
 

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from tests.children import Child
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
 from tests.e2e.postfix import DOMAIN, PORT, Postfix, SystemLog
-from tests.gateways import KEY, example
-from tests.helpers import eventually
+from tests.support.children import Child
+from tests.support.gateways import KEY, example
+from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.timeout(400)  # each command is a process, and there are dozens
 

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from tests import checkout
-from tests.children import Child
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import settle
 from tests.e2e.postfix import Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support import checkout
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 PAGE = checkout.ROOT / "docs" / "quickstart.md"
 SECONDS = 60.0

@@ -12,7 +12,7 @@ from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.membership.cleanup import MARKER
 from tests.e2e.machines import Machine
 from tests.e2e.site import bare, traces
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 PLACE = HostPaths()
 ID = "0123456789abcdef"

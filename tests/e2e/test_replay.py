@@ -9,11 +9,11 @@ from pathlib import Path
 
 from benchmarks.replay import schedules, traffic
 from benchmarks.replay.delivery import to_request
-from tests.checkout import ROOT
 from tests.e2e import fixed_policy
 from tests.e2e.hosts import Hosts
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support.checkout import ROOT
+from tests.support.helpers import eventually
 
 
 def test_the_requests_are_those_of_postfix(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from raftcluster import host
-from tests.checkout import ROOT
-from tests.children import Child
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, Site, bare, changed, traces
-from tests.helpers import eventually
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually
 
 NEWER = "raftcluster/0.2"
 POLICY_PORT = 10023

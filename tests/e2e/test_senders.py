@@ -7,11 +7,11 @@ import re
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests import checkout
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
-from tests.helpers import eventually
+from tests.support import checkout
+from tests.support.helpers import eventually
 
 BOX = f"box@{DOMAIN}"
 

@@ -15,7 +15,7 @@ from raftcluster.hosts.installation.paths import HostPaths
 from tests.e2e import secrets
 from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.site import MARK, PASSWORD, PREFIX, USER, Site, bare, traces
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 DELAY_SECONDS = 2
 POLICY = "inet:127.0.0.1:10023"

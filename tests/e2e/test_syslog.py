@@ -14,9 +14,9 @@ import pytest
 
 from tests.e2e.node import COMMAND
 from tests.e2e.rsyslog import Rsyslog
-from tests.helpers import eventually, free_ports
-from tests.policy_client import PolicyClient, request
-from tests.served import Patient
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient, request
+from tests.support.served import Patient
 
 SECONDS = 60.0
 HELO = 'mx|1=a\\b]"c'

@@ -12,7 +12,7 @@ from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
 from tests.e2e.installed import unit_property
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PREFIX, USER, bare
-from tests.helpers import eventually
+from tests.support.helpers import eventually
 
 PROGRAM = f"{PREFIX}/bin/raftcluster"
 MAIN_CF = """

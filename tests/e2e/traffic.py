@@ -16,8 +16,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.children import ask_until_told
-from tests.policy_client import PolicyClient
+from tests.support.children import ask_until_told
+from tests.support.policy_client import PolicyClient
 
 ASKERS: Final = 6
 DECIDED: Final = "DEFER_IF_PERMIT 4.2.0"

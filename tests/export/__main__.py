@@ -26,8 +26,8 @@ from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.records.maillog.api import MailLog
 from tests.e2e.rsyslog import Rsyslog
-from tests.helpers import eventually
-from tests.local_host import MemoryRows
+from tests.support.helpers import eventually
+from tests.support.local_host import MemoryRows
 
 FACTS: Final = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 VERDICT: Final = Verdict("defer", "new", 300, 0, None, False, "wait")

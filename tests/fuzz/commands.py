@@ -16,7 +16,7 @@ from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.storage.digest import digest
 from raftcluster.storage.ports import Entry
 from tests.fuzz.source import EDGES, Source
-from tests.memory_storage import MemoryDisk, MemoryTables
+from tests.support.memory_storage import MemoryDisk, MemoryTables
 
 Make = Callable[[], Sequence[StateMachine]]
 Command = Callable[[Source, ReadTables], Any]

@@ -20,7 +20,7 @@ from raftcluster.machines.leases.machine import LeaseMachine
 from raftcluster.machines.notifications.machine import NotificationsMachine
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.storage.ports import Entry, LogImage
-from tests.memory_storage import MemoryDisk, MemoryLog, MemoryTables
+from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 ME, PEERS = "b", ("a", "c", "d")
 """`d` is linked and no voter."""

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.helpers import eventually
-from tests.served import Cluster
-from tests.web_client import WebClient, WebServed
+from tests.support.helpers import eventually
+from tests.support.served import Cluster
+from tests.support.web_client import WebClient, WebServed
 
 
 @pytest.fixture(scope="session")

@@ -16,10 +16,10 @@ from pathlib import Path
 from statistics import quantiles
 
 from raftcluster import Service, limits
-from tests.helpers import memory
-from tests.policy_client import PolicyClient
-from tests.served import Cluster
-from tests.web_client import WebClient
+from tests.support.helpers import memory
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Cluster
+from tests.support.web_client import WebClient
 
 ENTRIES = 50_000
 

@@ -10,9 +10,9 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.policy_client import PolicyClient
-from tests.served import Cluster
-from tests.web_client import WebClient
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Cluster
+from tests.support.web_client import WebClient
 
 FLAGS = "--disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync".split()
 NO_LOOK_UPS = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"

@@ -14,12 +14,12 @@ from typing import Any
 from urllib.parse import urlencode
 
 import raftcluster
-from tests.checkout import ROOT
-from tests.children import Child
-from tests.helpers import eventually, free_ports
-from tests.policy_client import PolicyClient
-from tests.served import Cluster
-from tests.web_client import WebClient
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Cluster
+from tests.support.web_client import WebClient
 
 RULES = "raftcluster.rules.yml"
 SERIES = {  # well for two hours, then bad for two

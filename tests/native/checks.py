@@ -25,7 +25,7 @@ from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.node.activity import Activity
 from raftcluster.storage.runs import RunBounds
 from raftcluster.storage.tables import LmdbTableStore
-from tests.helpers import memory
+from tests.support.helpers import memory
 
 USUAL = {
     "client": ["192.0.2.7", "192.0.3.9", "198.51.100.200", "2001:db8::1"],

@@ -10,8 +10,8 @@ from itertools import zip_longest
 import pytest
 
 from raftcluster import native
-from tests import checkout
-from tests.helpers import SEED
+from tests.support import checkout
+from tests.support.helpers import SEED
 
 SCALE = int(os.environ.get("SCALE", "1"))
 
@@ -67,7 +67,7 @@ def test_functions_have_equal_results_and_errors():
 
 def test_the_log_keeps_its_contract_in_python(tmp_path):
     """The other tests run with the extension, and this part has no transcript to compare."""
-    files = ["unit/test_storage_log", "unit/test_storage_log_faults"]
+    files = ["storage/test_log", "storage/test_log_faults"]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"]
     with start("off", "-m", "pytest", *options, *(f"tests/{each}.py" for each in files)) as tests:
         print(tests.stdout.read())

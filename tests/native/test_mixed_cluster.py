@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from raftcluster import native
-from tests.helpers import eventually
-from tests.policy_client import PolicyClient
-from tests.served import SECONDS, Cluster, Served
+from tests.support.helpers import eventually
+from tests.support.policy_client import PolicyClient
+from tests.support.served import SECONDS, Cluster, Served
 
 
 def ask(node):

@@ -40,9 +40,9 @@ from raftcluster.membership import machine as cluster
 from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
-from tests import checkout
 from tests.fuzz.commands import Node
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
+from tests.support import checkout
 
 FILE = Path(__file__).with_name("replicated.json")
 MODULES = ("raftcluster.machines.", "raftcluster.membership.", "raftcluster.consensus.operations")

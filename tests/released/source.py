@@ -5,7 +5,9 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.checkout import ROOT
+ROOT = Path(__file__).parents[
+    2
+]  # The recorder imports this module in a released checkout, which has no `tests.support`.
 
 COMMIT = "920e69e"
 

@@ -26,7 +26,7 @@ import raftcluster
 from raftcluster import Envelope, Node, Service
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
-from tests.helpers import eventually, free_ports
+from tests.support.helpers import eventually, free_ports
 
 ARCHIVE = Path(__file__).with_name("stored.tar.xz")
 PRODUCTION = Path(__file__).with_name("production.tar.xz")

@@ -21,9 +21,9 @@ from typing import Any
 import click
 
 import raftcluster
+from docs.generators.cli_page import commands
 from raftcluster import Node, Worker
-from tests.docs_cli import commands
-from tests.helpers import free_ports
+from tests.support.helpers import free_ports
 
 FILE = Path(__file__).with_name("surface.json")
 

@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from raftcluster.former_names import FORMER
-from tests.checkout import LIBRARY, ROOT, sources
-from tests.import_rules import module_name
 from tests.released.surface import MODULES
+from tests.support.checkout import LIBRARY, ROOT, sources
+from tests.support.import_rules import module_name
 
 EVERY_WAY = """
 import {module}

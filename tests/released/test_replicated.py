@@ -18,11 +18,11 @@ from raftcluster.feature_gate import ADDITIONS, FEATURE_OF
 from raftcluster.lifecycle.builtin_machines import FEATURES, all_machines
 from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.features import ON_REQUEST, checked
-from tests import checkout
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.released import replicated
 from tests.released.replay import FILE, FIRST_INDEX, Recording, load, replay
 from tests.released.replicated import Inventory, differences
+from tests.support import checkout
 
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
 MACHINES = [each.name for each in all_machines()]

@@ -18,9 +18,9 @@ import raftcluster
 from raftcluster import LeaseHeld, Node, Rejected
 from raftcluster.errors import DataVersion
 from raftcluster.machines.greylist.settings import ANY_DELAY
-from tests.features import requested_features
-from tests.helpers import eventually, free_ports
 from tests.released.stored import ARCHIVE, MAIL, PRODUCT, PRODUCTION, Counter, read
+from tests.support.features import requested_features
+from tests.support.helpers import eventually, free_ports
 
 SECONDS = 60.0
 LOGS = {"members, log", "audit", "mail log", "events"}

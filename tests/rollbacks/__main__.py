@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 
 from raftcluster import Excluded, read_events
-from tests.helpers import eventually
-from tests.served import SECONDS, Cluster, retried
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Cluster, retried
 
 
 def put_back(node):

@@ -18,9 +18,9 @@ from typing import Any
 
 import psutil
 
-from tests.helpers import eventually
 from tests.rollover.load import Load, percentile
-from tests.served import SECONDS, Cluster, Served, retried
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Cluster, Served, retried
 
 LOOK_SECONDS = 0.1
 

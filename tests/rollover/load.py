@@ -16,9 +16,9 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Protocol
 
-from tests.children import Child, ask_until_told
-from tests.policy_client import PATIENCE_SECONDS, PolicyClient
-from tests.served import Served
+from tests.support.children import Child, ask_until_told
+from tests.support.policy_client import PATIENCE_SECONDS, PolicyClient
+from tests.support.served import Served
 
 DECIDED = "DEFER_IF_PERMIT 4.2.0 Greylisted"
 """What the cluster tells a stranger; without the cluster it would be something else (`on_unavailable`)."""

@@ -18,7 +18,6 @@ from raftcluster.codec import Value, unpack
 from raftcluster.consensus.replica import Replica
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.storage.ports import Entry, Record
-from tests.memory_storage import MemoryDisk
 from tests.simulation.greylisting import Greylisting
 from tests.simulation.leasing import Leasing
 from tests.simulation.listing import Listing
@@ -27,6 +26,7 @@ from tests.simulation.reference import Reference, digest, membership_change
 from tests.simulation.releasing import Releasing
 from tests.simulation.timekeeping import Note, Timekeeping
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk
 
 
 class Subject(Protocol):

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from raftcluster.storage.ports import Record
-from tests.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
 class WatchedLog(MemoryLog):

@@ -28,7 +28,7 @@ from raftcluster.consensus.ports import Bounds, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.machine import Tables
-from tests.memory_storage import MemoryDisk, MemoryLog, MemoryTables
+from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 Message = dict[str, Any]
 PERIOD = 0.11

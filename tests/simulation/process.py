@@ -14,13 +14,13 @@ from raftcluster.errors import StorageFailed
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machine import StateMachine
 from raftcluster.storage.ports import Chunk, Entry
-from tests.memory_storage import MemoryDisk
 from tests.simulation.checker import Checker
 from tests.simulation.disk import Disk
 from tests.simulation.machines import Ledger
 from tests.simulation.network import FETCH_FAILS, NEVER, Message, Network
 from tests.simulation.profiles import Options
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk
 
 EPOCH_MS: Final = 1.7e12
 """True time 0 as wall clocks show it."""

@@ -2,7 +2,7 @@
 
 What the product's reconciler does with threads, a keystore and TLS is done here in virtual time: `step` reads the tables that
 this process has applied, asks `lifecycle.decide`, and carries out what it says, one command to the log at a time. A
-certificate is a number, its pin is that of `tests.cluster_log`, and two processes link when each trusts, and has the pin
+certificate is a number, its pin is that of `tests.support.cluster_log`, and two processes link when each trusts, and has the pin
 of, what the other presents.
 """
 
@@ -41,8 +41,8 @@ from raftcluster.membership.decisions import decide, peers
 from raftcluster.membership.manifests import is_endorsed, link_digest, majority
 from raftcluster.membership.reconciler import OVERTAKEN
 from raftcluster.membership.tables import ClusterView
-from tests.cluster_log import key, minting, pin, vouch
 from tests.simulation.process import Process
+from tests.support.cluster_log import key, minting, pin, vouch
 
 if TYPE_CHECKING:
     from tests.simulation.residents import Residents

@@ -17,11 +17,11 @@ from raftcluster.machine import ReadTables
 from raftcluster.membership.manifests import is_endorsed
 from raftcluster.membership.records import SCHEMA
 from raftcluster.membership.tables import ClusterTables, ClusterView
-from tests.cluster_log import genesis
 from tests.simulation.checker import Checker
 from tests.simulation.process import Process
 from tests.simulation.resident import Resident
 from tests.simulation.world import World
+from tests.support.cluster_log import genesis
 
 FACTS: Final = ["c1", "mail", False, "mta/1", SCHEMA, "standalone"]
 REFUSALS: Final = (

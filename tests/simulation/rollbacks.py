@@ -20,9 +20,9 @@ from copy import deepcopy
 from itertools import combinations, product
 
 from raftcluster import limits
-from tests.memory_storage import MemoryDisk
 from tests.simulation.witnessed import WitnessedCluster
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk
 
 PROFILES = ("rollback", "rollback_majority", "rollback_recent")
 RECEIPT_SECONDS = 2 * limits.EVIDENCE_SECONDS + 0.5

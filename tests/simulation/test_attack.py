@@ -21,8 +21,8 @@ from raftcluster.errors import FrameError, Rejected
 from raftcluster.machine import Tables
 from raftcluster.machines.greylist import check
 from raftcluster.machines.greylist.machine import GreylistMachine
-from tests.memory_storage import MemoryDisk, MemoryTables
 from tests.simulation.lab import GuardedLab, History, Message
+from tests.support.memory_storage import MemoryDisk, MemoryTables
 
 LAST = 2**62 - 1
 NODES = ["n1", "n2", "n3"]

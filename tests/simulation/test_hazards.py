@@ -18,8 +18,8 @@ import pytest
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import Rejected
 from raftcluster.storage.log import LogStore
-from tests.memory_storage import MemoryDisk, MemoryLog
 from tests.simulation.lab import GuardedLab, Message, StockLab, StockPeer
+from tests.support.memory_storage import MemoryDisk, MemoryLog
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # the stock class leaves dumps open
 

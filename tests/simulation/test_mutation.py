@@ -6,8 +6,8 @@ import subprocess
 import sys
 
 from raftcluster.consensus.guard import GUARDS
-from tests import checkout
 from tests.simulation.mutation import PROFILES, SCHEDULES
+from tests.support import checkout
 
 
 def test_every_guard_is_missed_by_one_thing() -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests import checkout
 from tests.simulation.profiles import PROFILES
 from tests.simulation.simulation import simulate
+from tests.support import checkout
 
 SEEDS = range(5_000, 5_002)
 

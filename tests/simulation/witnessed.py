@@ -17,12 +17,12 @@ from raftcluster.consensus.receipts import Evidence
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.witness import Witness, WitnessPorts
 from raftcluster.errors import Excluded, FrameError
-from tests.memory_storage import MemoryDisk
 from tests.simulation.disk import Disk
 from tests.simulation.machines import LINES, Ledger
 from tests.simulation.network import NEVER, Network
 from tests.simulation.profiles import Options
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk
 
 TIMING = Timing(heartbeat=0.14, election_min=0.45, election_max=0.8, check_quorum=1.0, checkpoint=0.4)
 

@@ -27,11 +27,11 @@ from typing import Any
 
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError
-from tests.helpers import eventually
-from tests.served import Cluster, Served, retried
 from tests.soak import growth
 from tests.soak.load import SETTINGS, Load, Warming
 from tests.soak.virtual import virtual
+from tests.support.helpers import eventually
+from tests.support.served import Cluster, Served, retried
 
 NODES = 3
 ROTATIONS = 12

@@ -7,8 +7,8 @@ import time
 from collections import Counter, deque
 
 from raftcluster.errors import RaftclusterError
-from tests.policy_client import PolicyClient
-from tests.served import Served
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Served
 
 DELAY_SECONDS = 3
 WINDOW_SECONDS = 60

@@ -23,13 +23,13 @@ from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica
 from raftcluster.machines.greylist.check import command
 from raftcluster.machines.greylist.record import node_label
-from tests.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 from tests.simulation.checker import Checker
 from tests.simulation.disk import Disk
 from tests.simulation.network import Network
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options
 from tests.simulation.world import World
+from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 NODES: Final = 3
 CHECKS_PER_SECOND: Final = 0.5

@@ -11,21 +11,21 @@ import sys
 import tempfile
 import tomllib
 
-from tests.checkout import ROOT
+from tests.support.checkout import ROOT
 
 TESTS = {
     "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/test_seeds",
-    "dnspython": "unit/test_greylist_dns",
-    "spftrace": "unit/test_greylist_dns",
-    "click": "unit/test_cli_common integration/test_control_cli",
-    "cryptography": "unit/test_transport_certificates",
-    "google-re2": "unit/test_greylist_lists",
-    "publicsuffixlist": "unit/test_greylist_names",
-    "lmdb": "unit/test_storage_tables unit/test_storage_local unit/test_storage_install integration/test_forks",
-    "msgpack": "unit/test_codec_claims unit/test_transport_frames",
+    "dnspython": "greylist/test_dns",
+    "spftrace": "greylist/test_dns",
+    "click": "cli/test_common cli/test_commands",
+    "cryptography": "transport/test_certificates",
+    "google-re2": "greylist/test_lists",
+    "publicsuffixlist": "greylist/test_names",
+    "lmdb": "storage/test_tables storage/test_local storage/test_install library/test_forks",
+    "msgpack": "library/test_codec_claims transport/test_frames",
 }
 """Dependency -> the tests that rely on its behaviour most."""
-WHOLE = "integration/test_environments integration/test_embedding released/test_stored"
+WHOLE = "node/test_environments examples/test_embedding released/test_stored"
 SHOW = f"from importlib.metadata import version; print(*(f'{{name}}=={{version(name)}}' for name in {list(TESTS)}))"
 
 

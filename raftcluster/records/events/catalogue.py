@@ -4,7 +4,7 @@ Ids and names never change and are never reused: filters and alarms depend on th
 this node saw happen to the cluster. Its fields are names, ids, numbers and public fingerprints, never a key, a token's secret, a
 configuration value, or anything of a message: records may be sent anywhere.
 
-`docs/reference/events.md` is generated from this file: `python -m tests.docs_events --write`. Pure.
+`docs/reference/events.md` is generated from this file: `python -m docs.generators.events_page --write`. Pure.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ from typing import Any
 from raftcluster.machine import ReadTables
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.tables import ClusterView
-from tests.cluster_log import genesis, key, minting, vouch
 from tests.fuzz.commands import agree
 from tests.fuzz.source import Source
+from tests.support.cluster_log import genesis, key, minting, vouch
 
 IDS = ("id-1", "id-2", "id-3", "id-4", "", "i" * 65, "\u00e9" * 500)
 NAMES = ("mx1.example.org", "mx2.example.org", "mx3.example.org", "MX", "", "-")

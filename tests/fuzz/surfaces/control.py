@@ -12,7 +12,7 @@ from raftcluster.server.call_server import ControlServer
 from raftcluster.server.calls import CALLS
 from raftcluster.server.client_connection import ClientConnection
 from tests.fuzz.source import Source
-from tests.local_node import LocalNode
+from tests.support.local_node import LocalNode
 
 METHODS = sorted(name for name, call in CALLS.items() if not call.is_stream)
 ARGUMENTS = (

@@ -9,8 +9,8 @@ from raftcluster import codec, limits
 from raftcluster.errors import FrameError
 from raftcluster.transport import frames, handshake
 from raftcluster.transport.refusals import REASONS, Refused
-from tests.frame_decoder import feed
 from tests.fuzz.source import Source
+from tests.support.frame_decoder import feed
 
 OURS = handshake.hello("mail", handshake.RAFT, {"product": "mta/1", "schema": {"counter": 1}})
 SLACK = 64 * limits.KIB

@@ -50,7 +50,7 @@ from tests.fuzz.material import (
     TOKEN,
 )
 from tests.fuzz.source import Source
-from tests.local_host import LocalHost
+from tests.support.local_host import LocalHost
 
 FACTS = ["c1", "mail", True, "mta/1", 1, "standalone", FOUNDER]
 NONCE = bytes(16)

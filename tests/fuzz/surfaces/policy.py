@@ -12,7 +12,7 @@ from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.server.policy.protocol import REQUEST_BYTES, Attributes, Parser, response, to_action, to_mail
 from tests.fuzz.source import Source
-from tests.local_host import LocalHost
+from tests.support.local_host import LocalHost
 
 RCPT = b"request=smtpd_access_policy\nprotocol_state=RCPT\n"
 

@@ -16,7 +16,7 @@ from raftcluster.consensus.snapshots import fetch
 from raftcluster.errors import Unavailable
 from raftcluster.storage.ports import Unit
 from tests.fuzz.source import Source
-from tests.memory_storage import MemoryDisk, MemoryTables
+from tests.support.memory_storage import MemoryDisk, MemoryTables
 
 TABLES = ("machine.rows", "engine.ring", "config.values", "checkpoint", "x.y.z", "")
 _FOLDER = tempfile.TemporaryDirectory(prefix="raftcluster-fuzz-")

@@ -1,0 +1,44 @@
+"""Generates docs/reference/events.md from the catalogue: `python -m docs.generators.events_page --write` after a change."""
+
+from __future__ import annotations
+
+import sys
+
+from raftcluster.records.events.catalogue import CATALOGUE
+from tests.support.checkout import ROOT
+
+PAGE = ROOT / "docs" / "reference" / "events.md"
+HEADER = """# Events
+
+Generated from the code by `python -m docs.generators.events_page --write`. Where events are recorded and how to search them:
+[logs-and-events.md](../logs-and-events.md#events).
+
+| event | severity | fields | meaning |
+|---|---|---|---|
+"""
+IDS = """
+The journal has these ids as `MESSAGE_ID`, without dashes:
+
+| event | id |
+|---|---|
+"""
+
+
+def page() -> str:
+    """The text of docs/reference/events.md."""
+    rows = [
+        f"| `{each.name}` | {each.severity} | {_names(each.fields)} | {each.meaning} |\n" for each in CATALOGUE.values()
+    ]
+    ids = [f"| `{each.name}` | `{each.id}` |\n" for each in CATALOGUE.values()]
+    return "".join([HEADER, *rows, IDS, *ids])
+
+
+def _names(fields: tuple[str, ...]) -> str:
+    return ", ".join(f"`{name}`" for name in fields) or "–"
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["--write"]:
+        PAGE.write_text(page())
+    else:
+        sys.exit("usage: python -m docs.generators.events_page --write")

@@ -1,0 +1,131 @@
+"""Settings, times and policy requests as administrators type them, against a real node."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+import raftcluster
+from raftcluster import Rejected, Service, Worker
+from raftcluster.arguments import to_seconds
+from raftcluster.cli import output
+from raftcluster.cli.common import Time
+from raftcluster.cli.main import main
+from raftcluster.greylist.reply import to_format, to_reply
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient, request
+from tests.support.zones import BERLIN, zone
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def new_service(folder: Path) -> Service:
+    raftcluster.init(folder / "mx1", cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
+    return Service(
+        folder / "mx1", policy="inet:127.0.0.1:0", workers=folder / "workers.sock", deadline=30, ready_seconds=60
+    )
+
+
+@pytest.fixture
+def service(tmp_path: Path) -> Iterator[Service]:
+    with new_service(tmp_path) as running:
+        yield running
+
+
+def run(service: Service, *words: str) -> Result:
+    return CliRunner().invoke(main, ["-C", str(service.node.directory.control_socket.parent), *words])
+
+
+def connect(service: Service) -> PolicyClient:
+    return PolicyClient(json.loads(run(service, "status", "--json").stdout)["policy"]["address"])
+
+
+def test_a_fixed_answer_a_help_page_and_no_header(service: Service) -> None:
+    with connect(service) as postfix:
+        run(service, "greylist", "settings", "text=Greylisted, please try again later", "header=")
+        assert postfix.ask() == "DEFER_IF_PERMIT 4.2.0 Greylisted, please try again later"
+        run(service, "greylist", "settings", "text=See https://%r/grey%20list (%s s)")
+        assert postfix.ask(recipient="a@Bücher.example").endswith("//xn--bcher-kva.example/grey%20list (180 s)")
+        run(service, "greylist", "settings", "delay=1s")
+        mail = "192.0.2.7", "a@example.net", "b@example.org"
+        eventually(lambda: service.node.greylist.explain(*mail, client_name="mail.example.net")["action"] == "pass")
+        assert postfix.ask(instance="2") == "DUNNO"
+
+
+def test_a_worker_gives_the_same_text_while_its_node_is_down(tmp_path: Path) -> None:
+    with Worker(tmp_path / "workers.sock") as worker:
+        with new_service(tmp_path) as service:
+            service.node.greylist.configure({"text": "100% later at %r", "on_unavailable": "defer"})
+        with Service(tmp_path / "mx1", policy=None, workers=tmp_path / "workers.sock"):
+            worker.greylist.check(client="192.0.2.7", sender="", recipient="b@example.org", deadline=30)
+        verdict = worker.greylist.check(client="192.0.2.7", sender="", recipient="b@example.org", deadline=0.1)
+    assert (verdict.degraded, verdict.text) == (True, "100% later at example.org")
+
+
+@pytest.mark.parametrize("text", ["later", "in %s s", "100% %r", "%%s%", "a%20b"])
+def test_released_workers_can_format_every_text(text: str) -> None:
+    assert to_format(text) % 7 == to_reply(text, 7, "")
+
+
+@pytest.mark.parametrize("recipient", [b"root", b"a@x y", b"a@%s", b"a@\xff", b"a@b\n", b"a@" + b"x" * 300])
+def test_only_a_domain_gets_into_the_reply(recipient: bytes) -> None:
+    assert to_reply("<%r>", 7, recipient) == "<>"
+
+
+def test_a_short_wait_and_durations(service: Service) -> None:
+    short = run(service, "greylist", "settings", "delay=30")
+    assert short.exit_code == 0 and "below a minute" in short.stderr
+    usual = run(service, "greylist", "settings", "delay=5m", "window=1d 12h", "life=5 Weeks", "training=No")
+    assert (usual.exit_code, usual.stderr) == (0, "")
+    assert service.node.greylist.settings().waits() == (300_000, 129_600_000, 3_024_000_000)
+    wrong = run(service, "greylist", "settings", "delay=soon")
+    assert wrong.exit_code == 4 and "delay='soon'" in wrong.stderr and "5m" in wrong.stderr
+
+
+@pytest.mark.parametrize("text", ["", "m", "5ms", "1h30", "-5", "1,5h", "2 months", "nan", "9" * 400])
+def test_an_unclear_duration_is_rejected(text: str) -> None:
+    with pytest.raises(Rejected, match="delay="):
+        to_seconds(text, "delay")
+
+
+def test_a_request_pasted_into_telnet(service: Service) -> None:
+    with connect(service) as telnet:
+        for line in request().splitlines():
+            telnet.send(line + b"\r\n")
+        assert telnet.answer().startswith("DEFER_IF_PERMIT 4.2.0")
+
+
+def test_asked_at_data_only(service: Service, caplog: pytest.LogCaptureFixture) -> None:
+    with connect(service) as postfix:
+        postfix.ask(policy_context="outgoing")
+        assert [postfix.ask(protocol_state="DATA") for _ in range(3)] == ["DUNNO"] * 3
+        assert "smtpd_recipient_restrictions" in run(service, "status").stdout
+        postfix.ask()
+        postfix.ask(protocol_state="DATA")
+        assert "smtpd_recipient_restrictions" not in run(service, "status").stdout
+    assert caplog.text.count("decides at RCPT") == 1
+
+
+def test_logs_since_a_local_time(service: Service) -> None:
+    typed = f"{datetime.now(UTC) + timedelta(hours=9):%Y-%m-%d %H:%M}"
+    service.node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+    assert service.node.maillog.flush()
+    with zone("JST-9"):
+        assert run(service, "logs", "--since", typed).stdout.split()[1].endswith("+09:00")
+        in_utc = run(service, "logs", "--since", typed + "Z")
+    assert not in_utc.stdout and "in the future" in in_utc.stderr and "JST" in in_utc.stderr
+
+
+@pytest.mark.parametrize("name", [BERLIN, "UTC0", "<-03>3", "<+0545>-5:45"])
+def test_a_printed_time_can_be_typed_again(name: str) -> None:
+    summer_ends = datetime(2026, 10, 25, 1, tzinfo=UTC).timestamp()
+    with zone(name):
+        for seconds in (summer_ends - 1_800, summer_ends + 1_800):
+            assert Time()(output.moment(seconds * 1000)) == Time()(output.stamp(seconds)) == seconds
+        assert time.localtime(Time()("9:05"))[3:5] == time.localtime(Time()("yesterday 9:05"))[3:5] == (9, 5)

@@ -1,0 +1,49 @@
+"""`greylist report` on a real cluster."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+import raftcluster
+from raftcluster.cli.main import main
+from raftcluster.server.call_server import ControlServer
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+
+
+def test_mail_that_is_deferred_at_one_host_and_passes_at_another(tmp_path: Path) -> None:
+    def run(*words: str) -> Result:
+        return CliRunner().invoke(main, ["-C", str(cluster.path(0)), "greylist", "report", *words])
+
+    with Cluster(tmp_path, 2) as cluster:
+        first, second = cluster.nodes.values()
+        first.greylist.configure({"delay": 1}, deadline=SECONDS)
+        first.greylist.check(**MAIL, deadline=SECONDS)
+        first.greylist.check(client="203.0.113.9", sender="", recipient="b@example.org", deadline=SECONDS)
+        eventually(lambda: second.greylist.check(**MAIL, deadline=SECONDS).action == "pass", SECONDS)
+        assert first.maillog.flush() and second.maillog.flush()
+        control = ControlServer(first, cluster.path(0) / "control.sock")
+        control.start()
+        try:
+            total = json.loads(run("--json", "--html", str(tmp_path / "page")).stdout)["total"]
+            assert (total["mails"], total["delayed"], total["waiting"]) == (2, 1, 1)
+            assert raftcluster.greylist_report(second.logs)["total"] == total
+            for shown in (run().stdout, run("--html").stdout, (tmp_path / "page").read_text()):
+                assert "Cost: 1 (50.0 %) delayed" in shown and "a@example.net" in shown
+            assert "cannot write" in run("--html", str(tmp_path / "no" / "page")).stderr
+            assert "--since has to be before" in run("--since", "1h", "--until", "2h").stderr
+            cluster.stop(1)
+            partial = run()
+            assert partial.exit_code == 5 and "log of mx1 is missing" in partial.stderr and "Mails: 2" in partial.stdout
+        finally:
+            control.close()
+    assert "Mails: 2" in run("--local").stdout

@@ -1,0 +1,107 @@
+"""Real nodes whose directories are put back to an earlier copy."""
+
+import json
+import shutil
+
+import pytest
+
+from raftcluster import Node, limits
+from raftcluster.errors import Excluded, StorageFailed
+from raftcluster.lifecycle.backup.recovery import recover
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def copy(cluster, *numbers):
+    """Copy while all of them are stopped, so that no copy has a receipt that is later than another copy."""
+    for number in numbers:
+        cluster.stop(number)
+        shutil.copytree(cluster.path(number), cluster.path(number).with_suffix(".copy"))
+    for number in numbers:
+        cluster.start(number)
+    eventually(cluster.settled, SECONDS)
+
+
+def put_back(cluster, number, *parts):
+    for part in parts or [""]:
+        shutil.rmtree(cluster.path(number) / part)
+        shutil.copytree(cluster.path(number).with_suffix(".copy") / part, cluster.path(number) / part)
+
+
+def change(cluster, value, times):
+    """Change settings, and wait until the running nodes have each other's receipts for that."""
+    first = next(iter(cluster.nodes.values()))
+    for number in range(times):
+        first.config.set(f"a/b{number}", value)
+    index = first.status()["applied_index"]
+
+    def has_receipts(number, node):
+        receipts = json.loads((cluster.path(number) / "receipts.json").read_text())["receipts"]
+        peers = [peer.id for peer in cluster.nodes.values() if peer is not node]
+        return all(receipts.get(peer, {}).get(node.id, 0) >= index for peer in peers)
+
+    eventually(lambda: all(has_receipts(*each) for each in cluster.nodes.items()), SECONDS, "receipts")
+
+
+def is_named(cluster, by, *numbers):
+    alarm = cluster.nodes[by].status()["alarms"].get("rolled-back", "")
+    return all(f"raftcluster rejoin on mx{number}" in alarm for number in numbers)
+
+
+def stops(cluster, number):
+    failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
+    assert isinstance(failure, Excluded) and f"mx{number} was put back" in str(failure)
+    cluster.stop(number)
+    with pytest.raises(Excluded, match="raftcluster rejoin"):
+        cluster.start(number)
+
+
+@pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
+def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, parts, monkeypatch):
+    with Cluster(tmp_path, 3) as cluster:
+        copy(cluster, 2)
+        change(cluster, 1, 3)
+        cluster.stop(2)
+        put_back(cluster, 2, *parts)
+        if parts:  # It knows at its start, and has only this time to link with the others and tell them.
+            monkeypatch.setattr(limits, "ROLL_CALL_SECONDS", SECONDS)
+        witness = cluster.start(2, ready_seconds=0)._exclusions.witness
+        eventually(lambda: is_named(cluster, 0, 2) and is_named(cluster, 1, 2), SECONDS, "alarms")
+        if parts:
+            witness._stop_at -= SECONDS
+        stops(cluster, 2)
+        assert is_named(cluster, 0, 2) and is_named(cluster, 1, 2)
+        eventually(lambda: "member-excluded" in (cluster.path(1) / "events.log").read_text(), SECONDS, "an event")
+        cluster.nodes[0].members.remove("mx2")
+        assert "rolled-back" not in cluster.nodes[0].status()["alarms"]
+
+
+@pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
+def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_can_be_recovered(tmp_path, lost, since):
+    with Cluster(tmp_path, 3) as cluster:
+        copy(cluster, 1, 2)
+        change(cluster, "before", lost)
+        for number in range(3):
+            cluster.stop(number)
+        for number in (1, 2):
+            put_back(cluster, number)
+            cluster.start(number, ready_seconds=0)
+        change(cluster, "after", since)
+        cluster.start(0, ready_seconds=0)
+        stops(cluster, 1)
+        stops(cluster, 2)
+        eventually(lambda: is_named(cluster, 0, 1, 2), SECONDS, "the alarm")
+    for number, value in ((0, "before"), (1, "after")):
+        recover(cluster.path(number), confirm="test")
+        with Node.open(cluster.path(number)) as node:
+            assert node.config.get("a/b0") == value
+
+
+def test_a_damaged_file_of_receipts_is_named(tmp_path):
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.stop(0)
+        (cluster.path(0) / "receipts.json").write_text('{"receipts": 1}')
+        with pytest.raises(StorageFailed, match=r"receipts\.json is damaged"):
+            cluster.start(0)

@@ -1,0 +1,82 @@
+"""Real nodes whose tables differ: found without being asked, named, and mended."""
+
+import pytest
+
+import raftcluster
+from raftcluster.consensus.ports import Timing
+from raftcluster.errors import Excluded
+from tests.lifecycle.test_rejoin import wait_until_all_vote
+from tests.records.test_verification_cluster import RECORDS, Own, check, flipped, load, rewrite
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+OFTEN = Timing(compare=0.05)
+
+
+def alarm(node, name):
+    return node.status()["alarms"].get(name, "")
+
+
+def events(cluster, *numbers):
+    return "".join((cluster.path(number) / "events.log").read_text() for number in numbers)
+
+
+def compare(cluster, rounds):
+    """Wait until every node has taken part in so many more rounds."""
+    goals = {(each := node._exclusions.sentinel): each.rounds + rounds for node in cluster.nodes.values()}
+    eventually(lambda: all(each.rounds >= goal for each, goal in goals.items()), SECONDS, "rounds")
+
+
+def damage(cluster, number):
+    check(cluster.nodes[number], 0)
+    cluster.stop(number)
+    rewrite(cluster.path(number), RECORDS, lambda _, value: flipped(value, len(value) - 1))
+    cluster.start(number, ready_seconds=0)
+
+
+def assert_excluded(cluster, number):
+    failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
+    assert isinstance(failure, Excluded) and f"mx{number} has tables that differ" in str(failure)
+    cluster.stop(number)
+    with pytest.raises(Excluded, match="raftcluster rejoin"):
+        cluster.start(number)
+    others = cluster.nodes.values()
+    eventually(lambda: all(f"rejoin on mx{number}" in alarm(node, "diverged") for node in others), SECONDS, "alarms")
+    for node in others:
+        node.config.set("still/working", node.name, deadline=SECONDS)
+
+
+def test_a_node_with_an_altered_row_is_excluded_from_an_idle_cluster_and_rejoins(tmp_path):
+    with Cluster(tmp_path, 3, timing=OFTEN) as cluster:
+        damage(cluster, 2)
+        assert_excluded(cluster, 2)
+        eventually(lambda: f"{RECORDS} differs between mx0 + mx1 and mx2" in events(cluster, 0, 1, 2))
+        raftcluster.rejoin(cluster.path(2))
+        cluster.start(2)
+        wait_until_all_vote(cluster)
+        compare(cluster, 5)
+        cluster.nodes[2].verify().check()
+        assert not any(alarm(node, name) for node in cluster.nodes.values() for name in ("diverged", "tables-differ"))
+
+
+def test_under_load_equal_nodes_stay_and_a_leader_that_applies_differently_is_excluded(tmp_path):
+    with Cluster(tmp_path, 3, lambda: [Own()], timing=OFTEN) as cluster:
+        with load(list(cluster.nodes.values()), seed=1):
+            compare(cluster, 15)
+        assert "differ" not in events(cluster, 0, 1, 2)
+        leader = cluster.leader()
+        cluster.nodes[leader]._replica.applier._machines["own"][0].odd = True
+        cluster.nodes[leader].propose("own", "row", deadline=SECONDS)
+        assert_excluded(cluster, leader)
+
+
+def test_two_nodes_that_differ_raise_an_alarm_and_keep_running(tmp_path):
+    with Cluster(tmp_path, 2, timing=OFTEN) as cluster:
+        damage(cluster, 1)
+        text = f"{RECORDS} differs between mx0 and mx1"
+        eventually(lambda: all(text in alarm(node, "tables-differ") for node in cluster.nodes.values()))
+        compare(cluster, 5)
+        eventually(lambda: text in events(cluster, 0) and text in events(cluster, 1))
+        assert [row.table for row in cluster.nodes[0].verify().rows] == [RECORDS]

@@ -1,0 +1,57 @@
+"""`greylist lists import` against real nodes."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from raftcluster.cli.main import main
+from raftcluster.server.call_server import ControlServer
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_path: Path) -> None:
+    def run(*arguments: str) -> str:
+        result = CliRunner().invoke(main, [*lists, *arguments])
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    def passes(name: str) -> bool:
+        mail = {"client": "192.0.2.7", "sender": "", "recipient": "b@example.org"}
+        return cluster.nodes[1].greylist.check(**mail, client_name=name).reason == "allowed"  # type: ignore[arg-type]
+
+    lists = ["-C", str(tmp_path), "greylist", "lists"]
+    file = tmp_path / "partners"
+    file.write_text("spam.example REJECT\n/^mx\\d+\\./\n" + "".join(f"host{n}.example\n" for n in range(12_000)))
+    with Cluster(tmp_path, 2) as cluster:
+        server = ControlServer(cluster.nodes[0], tmp_path / "control.sock", dict)
+        server.start()
+        try:
+            report = run("import", str(file))
+            assert "12001 added" in report and "line 1: spam.example REJECT" in report
+            eventually(lambda: passes("mx7.example"), SECONDS, "the import")
+            command = [sys.executable, "-m", "raftcluster.cli", *lists, "import", "--watch", str(file)]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watcher:
+                try:
+                    assert watcher.stdout is not None and "0 added" in watcher.stdout.readline()
+                    file.write_text("new.example\n")
+                    eventually(lambda: passes("new.example"), SECONDS, "the edit")
+                finally:
+                    watcher.kill()
+            eventually(cluster.settled, SECONDS, "both have the edit")
+            assert not passes("mx7.example") and "partners" in run("files") and "new.example" in run("show")
+            cluster.nodes[0].verify().check()
+            cluster.stop(1)
+            cluster.start(1)
+            eventually(lambda: cluster.settled() and passes("new.example"), SECONDS, "the restart")
+            run("drop", "partners")
+            assert run("files") == "no files\n"
+        finally:
+            server.close()

@@ -1,0 +1,98 @@
+"""The artefact: its hash, its verification, and the Python versions of its wheels."""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from raftcluster import native
+from raftcluster.errors import Refusal
+from raftcluster.hosts.installation.artefact import Wheel, _copy, read, seal
+
+OURS = "raftcluster-0.1.0-py3-none-any.whl"
+NATIVE = "cffi-2.1.1-cp311-cp311-manylinux2014_x86_64.manylinux_2_17_x86_64.whl"
+STABLE = "cryptography-50.0.2-cp311-abi3-manylinux_2_34_x86_64.whl"
+SPELT = "markdown_it_py-4.3.0-py2.py3-none-any.whl"
+
+
+def wheelhouse(folder: Path, *names: str) -> Path:
+    (folder / "wheels").mkdir(parents=True)
+    for name in names:
+        (folder / "wheels" / name).write_text(f"content of {name}")
+    return folder
+
+
+def test_one_hash_identifies_the_artefact(tmp_path: Path) -> None:
+    one = seal(wheelhouse(tmp_path / "one", OURS, NATIVE, SPELT))
+    other = seal(wheelhouse(tmp_path / "other", SPELT, OURS, NATIVE))
+    assert one.hash == other.hash and one.id == one.hash[:16] and len(one.hash) == 64
+    assert (one.version, [each.project for each in one.wheels]) == ("0.1.0", ["cffi", "markdown-it-py", "raftcluster"])
+    assert one.size == sum(len(f"content of {each.name}") for each in one.wheels)
+    (tmp_path / "other" / "wheels" / NATIVE).write_text("another build")
+    assert seal(tmp_path / "other").hash != one.hash
+
+
+def test_one_artefact_serves_several_versions_of_python(tmp_path: Path) -> None:
+    newer = NATIVE.replace("cp311", "cp313")
+    sealed = seal(wheelhouse(tmp_path, OURS, NATIVE, newer, STABLE))
+    assert [sealed.unfit((3, minor)) for minor in (11, 12, 13)] == [[], [NATIVE, newer], []]
+
+
+def test_sha256sum_verifies_an_artefact(tmp_path: Path) -> None:
+    sealed = seal(wheelhouse(tmp_path / "one", OURS, NATIVE))
+    subprocess.run(["sha256sum", "--quiet", "-c", "../SHA256SUMS"], cwd=sealed.folder / "wheels", check=True)
+    assert hashlib.sha256((sealed.folder / "SHA256SUMS").read_bytes()).hexdigest() == sealed.hash
+
+
+def test_a_changed_artefact_is_refused(tmp_path: Path) -> None:
+    folder = seal(wheelhouse(tmp_path / "one", OURS, NATIVE)).folder
+    assert read(folder).wheels[0].name == NATIVE
+    (folder / "wheels" / NATIVE).write_text("another")
+    with pytest.raises(Refusal, match=f"not what was sealed: {NATIVE}"):
+        read(folder)
+    (folder / "wheels" / NATIVE).unlink()
+    with pytest.raises(Refusal, match=f"not what was sealed: {NATIVE}"):
+        read(folder)
+    wheelhouse(tmp_path / "two", OURS)
+    with pytest.raises(Refusal, match="is no wheelhouse"):
+        read(tmp_path / "two")
+
+
+@pytest.mark.parametrize(
+    ("names", "text"),
+    [
+        ([NATIVE], "not one wheel of raftcluster"),
+        ([OURS, "raftcluster-0.2.0-py3-none-any.whl"], "not one wheel of raftcluster"),
+        ([OURS, NATIVE, NATIVE.replace("2.1.1", "2.1.2")], "two of another project"),
+        ([OURS, "cffi.whl"], "cffi.whl is no wheel"),
+    ],
+)
+def test_other_folders_are_no_artefacts(tmp_path: Path, names: list[str], text: str) -> None:
+    with pytest.raises(Refusal, match=text):
+        seal(wheelhouse(tmp_path / "one", *names))
+
+
+@pytest.mark.parametrize(
+    ("name", "fitting"),
+    [
+        (OURS, [(3, 11), (3, 12), (3, 13)]),
+        (SPELT, [(3, 11), (3, 12), (3, 13)]),
+        (NATIVE, [(3, 11)]),
+        (STABLE, [(3, 11), (3, 12), (3, 13)]),
+        (STABLE.replace("cp311", "cp312"), [(3, 12), (3, 13)]),
+    ],
+)
+def test_python_versions_that_can_install_a_wheel(name: str, fitting: list[tuple[int, int]]) -> None:
+    wheel = Wheel(name, "", 0)
+    assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting
+
+
+def test_an_outdated_extension_is_not_shipped(tmp_path: Path) -> None:
+    checkout = _copy(Path(__file__).parents[3], tmp_path / "checkout")
+    assert len(list(checkout.rglob("*.so"))) == (native.EXTENSION is not None)
+    with (checkout / "storage" / "log.pxi").open("a") as source:
+        source.write("# changed\n")
+    assert list(_copy(checkout, tmp_path / "source").rglob("*.so")) == []

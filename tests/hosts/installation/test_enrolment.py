@@ -1,0 +1,75 @@
+"""Invites for new hosts, also after an interrupted join."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftcluster.errors import PushFailed
+from raftcluster.hosts.discovery.candidate import Candidate
+from raftcluster.hosts.installation.enrolment import TTL_SECONDS, enrol
+from raftcluster.hosts.installation.paths import HostPaths
+from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
+from raftcluster.hosts.installation.target import InstalledState, TargetHost
+from raftcluster.hosts.remote.shell import CommandResult, RunningCommand
+from tests.hosts.installation.test_plan import ARTEFACT, FACTS
+
+MEMBERS = [{"name": "mx1", "node_id": "n1"}, {"name": "mx2", "node_id": "n2"}]
+WHERE = {name: Candidate(name, ("192.0.2.2",), name) for name in ("mx2", "mx3")}
+INVITED = ["--ttl", str(TTL_SECONDS), "--address", "192.0.2.2"]
+
+
+class Member:
+    """Answers commands as a node does, and records them."""
+
+    def __init__(self) -> None:
+        self.asked: list[list[str]] = []
+
+    def command(self, *words: str) -> Any:
+        self.asked.append([*words])
+        if words == ("members",):
+            return MEMBERS
+        if words[0] == "invite" and "mx2" in words:
+            raise PushFailed("mx2 is a member already (name-taken)", subject="mx2")
+        return {"host": "mx1", "port": 9777, "token": f"rc1.{words[-6]}"}
+
+
+class Joining:
+    """The shell of a host on which every step succeeds."""
+
+    def __init__(self, host: str) -> None:
+        self.host = host
+        self.given: list[str] = []
+
+    def run(self, words: Sequence[str], given: str = "", seconds: float = 0) -> CommandResult:
+        self.given.append(given)
+        return CommandResult(0, "", "")
+
+    def start(self, words: Sequence[str]) -> RunningCommand:
+        raise AssertionError(words)
+
+
+def work(name: str, joining: str) -> Work:
+    target = TargetHost(name, Joining(name), replace(FACTS, root=True), HostPaths())
+    return Work(target, enter=True, left=[InstallStep.ENTER], found=InstalledState(begun=True, joining=joining))
+
+
+@pytest.mark.parametrize(
+    ("joining", "verb"),
+    [
+        ("n2", ["members", "replace", "mx2", "--reason", "its join was cut off", "mx2"]),
+        ("", ["invite", "mx2"]),
+        ("another", ["invite", "mx2"]),
+    ],
+)
+def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: list[str]) -> None:
+    seat, works = Member(), [work("mx2", joining), work("mx3", "")]
+    said: list[str] = []
+    enrol(Rollout(ARTEFACT, "", lambda host, text: said.append(f"{host} {text}")), works, WHERE, seat.command, None)
+    asked = [each for each in seat.asked if each != ["members"]]
+    assert asked == [[*verb, *INVITED], ["invite", "mx3", *INVITED]]
+    assert bool(works[0].error) is (verb[0] == "invite"), "the name belongs to another member, which is an error"
+    assert works[1].done == [InstallStep.ENTER] and works[1].error is None

@@ -1,0 +1,182 @@
+"""The documentation agrees with the code."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import re
+from operator import attrgetter
+
+import click
+import pytest
+
+from docs.generators import cli_page, exit_codes_page, logs_page, settings_page
+from raftcluster import errors
+from raftcluster.errors import RaftclusterError
+from raftcluster.machines.greylist.settings import NAMES
+from raftcluster.records.maillog.entry import MailLogEntry
+from raftcluster.records.maillog.settings import MailLogSettings
+from tests.support import checkout
+from tests.support.import_rules import module_name
+
+DOCS = sorted(path for path in checkout.files() if path.suffix == ".md")
+
+
+def test_exit_codes_are_documented_as_they_are() -> None:
+    assert exit_codes_page.PAGE.read_text() == exit_codes_page.page(), (
+        "run: python -m docs.generators.exit_codes_page --write"
+    )
+
+
+def test_error_codes_are_unique() -> None:
+    codes = [each.code for each in exit_codes_page.kinds()]
+    assert len(codes) == len(set(codes))
+    assert codes.count("unavailable") == 1
+
+
+@pytest.mark.parametrize("error", [errors.Damaged, errors.OtherCluster, errors.Removed, errors.NotRunning], ids=str)
+def test_exit_codes_that_a_script_acts_upon_mean_one_thing(error: type[RaftclusterError]) -> None:
+    assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
+
+
+def test_the_commands_are_documented_as_they_are() -> None:
+    main = importlib.import_module("raftcluster.cli.main").main
+    assert cli_page.PAGE.read_text() == cli_page.page(main), "run: python -m docs.generators.cli_page --write"
+
+
+def test_the_configuration_is_documented_as_it_is() -> None:
+    assert settings_page.PAGE.read_text() == settings_page.page(), (
+        "run: python -m docs.generators.settings_page --write"
+    )
+
+
+def test_the_mail_log_is_documented_as_it_is() -> None:
+    assert logs_page.PAGE.read_text() == logs_page.page(), "run: python -m docs.generators.logs_page --write"
+    for kind in (MailLogEntry, MailLogSettings):
+        meanings = settings_page.meanings(kind)
+        assert list(meanings) == list(inspect.get_annotations(kind)) and all(meanings.values())
+
+
+def test_every_greylist_setting_says_what_it_is() -> None:
+    assert list(settings_page.meanings()) == list(NAMES)
+    assert all(settings_page.meanings().values())
+
+
+def test_every_command_and_option_says_what_it_is() -> None:
+    main = importlib.import_module("raftcluster.cli.main").main
+    silent = [path for context, path in cli_page.commands(main, "raftcluster") if not context.command.help]
+    for context, path in cli_page.commands(main, "raftcluster"):
+        options = [each for each in context.command.params if isinstance(each, click.Option)]
+        silent += [f"{path} {each.opts[0]}" for each in options if not each.help]
+    assert silent == []
+
+
+def test_summaries_of_commands_fit_on_one_line_of_the_help() -> None:
+    main = importlib.import_module("raftcluster.cli.main").main
+    summaries = [
+        context.command.get_short_help_str(62) for context, _ in list(cli_page.commands(main, "raftcluster"))[1:]
+    ]
+    assert [each for each in summaries if each.endswith("...")] == []
+
+
+@pytest.mark.parametrize("document", DOCS, ids=str)
+def test_commands_in_documents_exist(document: str) -> None:
+    main = importlib.import_module("raftcluster.cli.main").main
+    known = {path for _, path in cli_page.commands(main, "raftcluster")}
+    text = (checkout.ROOT / document).read_text()
+    blocks = "\n".join(re.findall(r"^```\w*\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
+    shown = re.findall(r"^(?:[\w.]+[$#] )?(raftcluster(?: [a-z][a-z-]*)*)", blocks, re.MULTILINE)
+    shown += re.findall(r"`(raftcluster(?: [a-z][a-z-]*)+)", text)
+    assert [words for words in shown if not _names_command(words, known)] == []
+
+
+def test_the_page_of_a_small_tree() -> None:
+    @click.group()
+    def tool() -> None:
+        """Does things."""
+
+    @tool.command()
+    @click.argument("host")
+    @click.option("--yes", is_flag=True, help="Do not ask | wait.")
+    def add(host: str, yes: bool) -> None:
+        """Add HOST."""
+
+    page = cli_page.page(tool)
+    assert "## raftcluster\n\n```\nraftcluster [OPTIONS] COMMAND [ARGS]...\n```\n\nDoes things.\n" in page
+    assert "## raftcluster add\n\n```\nraftcluster add [OPTIONS] HOST\n```\n\nAdd HOST.\n" in page
+    assert "| `--yes` | Do not ask \\| wait. |\n" in page
+
+
+@pytest.mark.parametrize("document", DOCS, ids=str)
+def test_links_between_documents_lead_somewhere(document: str) -> None:
+    here = checkout.ROOT / document
+    targets = re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)", here.read_text())
+    assert [path for path, _ in targets if not (here.parent / path).exists()] == []
+    headings = [
+        (path, anchor, anchors((here.parent / path if path else here).read_text()))
+        for path, anchor in targets
+        if anchor
+    ]
+    assert [f"{path}#{anchor}" for path, anchor, known in headings if anchor not in known] == []
+
+
+def anchors(text: str) -> set[str]:
+    """The fragments by which a page's headings are linked, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_anchor_of_a_heading() -> None:
+    assert anchors("# A\n\n## Changes: who, when\n## `raftcluster init`\n") == {
+        "a",
+        "changes-who-when",
+        "raftcluster-init",
+    }
+
+
+def test_every_verb_of_run_leads_somewhere() -> None:
+    """`./run` names scripts and modules; none of them may be missing."""
+    script = (checkout.ROOT / "run").read_text()
+    modules = set(re.findall(r"in_venv -m ((?:tests|benchmarks)[\w.]*)", script))
+    paths = {f"{name.replace('.', '/')}/__main__.py" for name in modules}
+    paths |= set(re.findall(r"(?:in_venv|sh) ((?:examples|tests)/[\w/.]+)", script))
+    assert len(paths) >= 4
+    assert sorted(paths - {str(path) for path in checkout.files()}) == []
+
+
+def test_every_verb_of_run_is_in_its_help() -> None:
+    script = (checkout.ROOT / "run").read_text()
+    verbs = re.findall(r"^    ([a-z0-9]+)\)$", script, re.MULTILINE)
+    assert len(verbs) >= 10
+    assert [verb for verb in verbs if f"\n./run {verb} " not in script] == []
+
+
+def _names_command(words: str, known: set[str]) -> bool:
+    """Whether `words` are a command of `known`, or one that has no subcommands, and its arguments."""
+    parts = words.split()
+    prefixes = (" ".join(parts[:length]) for length in range(len(parts), 0, -1))
+    longest = next(prefix for prefix in prefixes if prefix in known)
+    return longest == words or not any(other.startswith(f"{longest} ") for other in known)
+
+
+def test_a_command_that_does_not_exist_is_noticed() -> None:
+    known = {"raftcluster", "raftcluster members", "raftcluster members add"}
+    assert all(_names_command(words, known) for words in [*known, "raftcluster members add mx"])
+    assert not _names_command("raftcluster member add", known)
+    assert not _names_command("raftcluster members frob", known)
+
+
+def test_functions_in_the_architecture_exist() -> None:
+    rows = [line.split("|")[1:3] for line in (checkout.ROOT / "docs/architecture.md").read_text().splitlines()]
+    file, missing, seen = "", [], set()
+    for row in rows:
+        if len(row) == 2 and (found := re.match(r" `([\w/]+\.py)` $", row[0]) or (row[0] == " " and file)):
+            file = found if isinstance(found, str) else found[1]
+            for name in re.findall(r"`([\w.]+)`", row[1]):
+                seen.add(file)
+                try:
+                    attrgetter(name)(importlib.import_module(module_name(file)))
+                except AttributeError:
+                    missing.append(f"{file}: {name}")
+    assert missing == []
+    assert 5 < len(seen) <= 15, "a newcomer follows a check through at most 15 files"

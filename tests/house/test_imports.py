@@ -1,0 +1,162 @@
+"""The import rules of docs/architecture.md, checked over the syntax trees; and that the check can fail."""
+
+from __future__ import annotations
+
+import ast
+from graphlib import TopologicalSorter
+
+import pytest
+
+from tests.support import checkout
+from tests.support.import_rules import (
+    CLI_IMPORTS,
+    DETERMINISTIC_PACKAGES,
+    OWNERS,
+    PACKAGES,
+    PURE_MODULES,
+    imports,
+    module_name,
+    violations,
+)
+
+FORBIDDEN = [
+    ("raftcluster/limits.py", "import os", "os in a file that must be pure"),
+    ("raftcluster/errors.py", "from raftcluster.host import Host", "a pure module imports raftcluster.host"),
+    ("raftcluster/host.py", "from raftcluster.node.node import Node", "a module beside the packages imports"),
+    ("raftcluster/__init__.py", "from raftcluster.cli.main import main", "the library imports raftcluster.cli.main"),
+    ("raftcluster/node/node.py", "from raftcluster.cli.main import main", "node imports raftcluster.cli.main"),
+    ("raftcluster/node/node.py", "import requests", "requests has no owner"),
+    ("raftcluster/node/node.py", "from .status import node_status", "relative import"),
+    ("raftcluster/node/node.py", "def load():\n    import pickle", "pickle is used nowhere"),
+    ("raftcluster/node/node.py", "import importlib", "importlib: imports are to be seen"),
+    ("raftcluster/node/node.py", "lmdb = __import__('lmdb')", "__import__ belongs to"),
+    ("raftcluster/former_names.py", "lmdb = __import__('lmdb')", "__import__ belongs to"),
+    ("raftcluster/node/node.py", "import storage.log", "storage.log is installed as raftcluster.storage.log"),
+    ("raftcluster/node/node.py", "x = engine._SyncObj__raftCurrentTerm", "_SyncObj__raftCurrentTerm belongs to"),
+    ("raftcluster/node/node.py", "x = getattr(engine, '_SyncObj__quorum')", "_SyncObj__quorum belongs to"),
+    ("raftcluster/consensus/guard.py", "import pysyncobj.node", "pysyncobj has no owner"),
+    ("raftcluster/consensus/replica.py", "from raftcluster import Node", "consensus imports raftcluster"),
+    (
+        "raftcluster/consensus/replica.py",
+        "from raftcluster.apis.config.api import Config",
+        "consensus imports raftcluster.apis.config.api",
+    ),
+    (
+        "raftcluster/greylist/api.py",
+        "from raftcluster.apis.config.api import Config",
+        "greylist imports raftcluster.apis.config.api",
+    ),
+    ("raftcluster/greylist/api.py", "import raftcluster.greylist.predecessors.move", "imports the importer"),
+    ("raftcluster/apis/leases/api.py", "import raftcluster.machines.config.rules", "leases imports"),
+    ("raftcluster/machines/greylist/files.py", "import os", "os in a file that must be pure"),
+    (
+        "raftcluster/machines/greylist/machine.py",
+        "from raftcluster.greylist.api import Greylist",
+        "a state machine imports",
+    ),
+    (
+        "raftcluster/machines/greylist/machine.py",
+        "from raftcluster.host import Host",
+        "a state machine imports raftcluster.host",
+    ),
+    ("raftcluster/codec.py", "from raftcluster import failpoints", "a pure module imports raftcluster.failpoints"),
+    ("raftcluster/membership/machine.py", "from raftcluster import failpoints", "imports raftcluster.failpoints"),
+    ("raftcluster/failpoints.py", "from raftcluster.node.node import Node", "a module beside the packages imports"),
+    ("raftcluster/machines/greylist/rules.py", "import random", "random in a file that must be pure"),
+    ("raftcluster/machines/config/machine.py", "from time import time", "time in a file that must be pure"),
+    ("raftcluster/membership/machine.py", "import uuid", "uuid in a file that must be pure"),
+    (
+        "raftcluster/membership/joining/join.py",
+        "from raftcluster.hosts.search import discover",
+        "membership imports raftcluster.hosts.search",
+    ),
+    (
+        "storage/log.py",
+        "from raftcluster.transport.frames import Frame",
+        "storage imports raftcluster.transport.frames",
+    ),
+    ("storage/tables.py", "import lmdb", "lmdb belongs to raftcluster.storage.environment"),
+    ("transport/mesh.py", "import socket", "socket belongs to raftcluster.transport.sockets"),
+    ("transport/mesh.py", "from raftcluster.storage.ports import Entry", "transport imports raftcluster.storage.ports"),
+    ("cli/status.py", "from raftcluster.storage.directory import DataDirectory", "cli imports raftcluster.storage"),
+    ("cli/status.py", "import cryptography", "cryptography belongs to"),
+]
+
+ALLOWED = [
+    ("raftcluster/codec.py", "import msgpack\nfrom raftcluster import limits"),
+    ("raftcluster/node/node.py", "import threading\nfrom raftcluster.consensus.replica import Replica"),
+    (
+        "raftcluster/consensus/pysyncobj_adapter.py",
+        "import importlib.util\nx = '_SyncObj__quorum'",
+    ),
+    ("raftcluster/consensus/replica.py", "from raftcluster.storage.overlay import Overlay\nimport time"),
+    ("raftcluster/former_names.py", "from importlib import import_module\nrules = import_module('raftcluster.limits')"),
+    ("raftcluster/greylist/api.py", "import os\nfrom raftcluster.host import Host"),
+    ("raftcluster/machines/greylist/machine.py", "from raftcluster.machines import trail"),
+    ("raftcluster/membership/joining/join.py", "from raftcluster.transport.certificates import Token"),
+    ("storage/log.py", "from raftcluster import failpoints"),
+    ("storage/environment.py", "import lmdb\nimport os"),
+    ("transport/tls.py", "import ssl\nfrom raftcluster.transport.certificates import Token"),
+    ("cli/main.py", "import click\nfrom raftcluster import Node\nfrom raftcluster.server.client import Client"),
+]
+
+
+def test_the_library_obeys_its_import_rules() -> None:
+    library = checkout.sources(*checkout.LIBRARY)
+    assert len(library) > 10
+    assert violations(library) == []
+
+
+@pytest.mark.parametrize(("path", "source", "offence"), FORBIDDEN)
+def test_a_forbidden_import_is_found(path: str, source: str, offence: str) -> None:
+    (found,) = violations(_modules() | {path: source})
+    assert found.startswith(f"{path}:")
+    assert offence in found
+
+
+@pytest.mark.parametrize(("path", "source"), ALLOWED)
+def test_an_allowed_import_is_not(path: str, source: str) -> None:
+    assert violations(_modules() | {path: source}) == []
+
+
+def test_modules_used_by_a_state_machine_must_be_pure_too() -> None:
+    tree = {
+        "raftcluster/membership/machine.py": "from raftcluster.membership.tables import put",
+        "raftcluster/membership/tables.py": "from raftcluster.membership import records",
+        "raftcluster/membership/records.py": "import secrets",
+        "raftcluster/membership/reconciler.py": "import secrets",
+    }
+    assert violations(tree) == ["raftcluster/membership/records.py:1: secrets in a file that must be pure"]
+
+
+def test_every_rule_names_something_that_exists() -> None:
+    modules = {module_name(path) for path in checkout.sources(*checkout.LIBRARY)}
+    owners = {owner.removesuffix(".") for each in OWNERS.values() for owner in each.split()}
+    packages = {f"raftcluster.{name}" for package, below in PACKAGES.items() for name in (package, *below.split())}
+    assert {*owners, *packages, *CLI_IMPORTS, *DETERMINISTIC_PACKAGES, *PURE_MODULES} - modules == set()
+
+
+def _modules() -> dict[str, str]:
+    """An empty file for each file of the library: imports of its modules are found, and offend in nothing."""
+    return dict.fromkeys(checkout.sources(*checkout.LIBRARY), "")
+
+
+def test_packages_form_no_cycle() -> None:
+    """Each package imports only packages that stand above it in the table."""
+    order = list(PACKAGES)
+    assert [
+        (package, below)
+        for package in order
+        for below in PACKAGES[package].split()
+        if below in order and order.index(below) >= order.index(package)
+    ] == []
+
+
+def test_modules_form_no_cycle() -> None:
+    """Imports at the top level count, those for type checkers do not. A `CycleError` names the modules."""
+    trees = {module_name(path): ast.parse(text) for path, text in checkout.sources(*checkout.LIBRARY).items()}
+    graph = {}
+    for module, tree in trees.items():
+        tree.body = [each for each in tree.body if isinstance(each, ast.Import | ast.ImportFrom)]
+        graph[module] = {each.module for each in imports(tree, frozenset(trees))} & trees.keys()
+    assert set(TopologicalSorter(graph).static_order()) == set(trees)

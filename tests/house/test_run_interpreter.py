@@ -1,0 +1,73 @@
+"""`./run` makes .venv from the best interpreter, and keeps the previous .venv when that fails."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.checkout import ROOT
+
+INTERPRETER = """#!/bin/sh
+case "$1 $2" in
+    -I*) [ {rank} = 0 ] || printf '%s\\n' {rank} {path} 'of rank {rank}' ;;
+    '-m venv') mkdir -p .venv/bin; touch .venv/pyvenv.cfg; [ -e .venv/bin/python ] || ln -s {path} .venv/bin/python ;;
+    '-m pip') exit "${{PIP_STATUS:-0}}" ;;
+esac
+"""
+"""A stand-in that installs nothing. Rank 0 is an interpreter that is too old."""
+
+
+def prepare(folder: Path, on_path: int, system: int) -> None:
+    for name, rank in {"python3": on_path, "system": system}.items():
+        (folder / name).write_text(INTERPRETER.format(rank=rank, path=folder / name))
+        (folder / name).chmod(0o755)
+    (folder / "run").write_text((ROOT / "run").read_text().replace("/usr/bin/python3", str(folder / "system")))
+
+
+def run(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    env = {"PATH": f"{folder}:{os.environ['PATH']}", **variables}
+    return subprocess.run(
+        ["sh", folder / "run", "demo"], env=env, capture_output=True, text=True, timeout=60, check=False
+    )
+
+
+def chosen(folder: Path) -> str:
+    return (folder / ".venv/bin/python").resolve().name
+
+
+@pytest.mark.parametrize(
+    ("on_path", "system", "name"), [(7, 8, "system"), (8, 8, "python3"), (7, 0, "python3"), (0, 5, "system")]
+)
+def test_the_highest_rank_is_chosen_and_named(tmp_path: Path, on_path: int, system: int, name: str) -> None:
+    prepare(tmp_path, on_path, system)
+    assert f"with Python of rank {max(on_path, system)}" in run(tmp_path).stderr
+    assert chosen(tmp_path) == name
+    assert "setting up" not in run(tmp_path).stderr
+
+
+def test_a_venv_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
+    prepare(tmp_path, 7, 8)
+    assert (run(tmp_path, PYTHON="python3").returncode, chosen(tmp_path)) == (0, "python3")
+    assert (run(tmp_path, PIP_STATUS="1").returncode, chosen(tmp_path)) == (1, "python3")
+    assert (run(tmp_path).returncode, chosen(tmp_path)) == (0, "system")
+    assert not (tmp_path / ".venv.old").exists()
+
+
+@pytest.mark.parametrize("python", ["", "no-such-python"])
+def test_without_a_usable_interpreter_the_remedy_is_named(tmp_path: Path, python: str) -> None:
+    prepare(tmp_path, 0, 0)
+    done = run(tmp_path, PYTHON=python)
+    assert done.returncode == 3
+    assert "3.11 or later" in done.stderr and f"PYTHON={python}" in done.stderr
+
+
+def test_a_real_interpreter_names_itself_outside_its_venv() -> None:
+    output = subprocess.check_output([sys.executable, "-I", ROOT / "benchmarks/interpreter.py"], text=True, timeout=60)
+    rank, path, description = output.splitlines()
+    assert int(rank) >= 1
+    assert Path(path).is_relative_to(Path(sys.base_prefix).resolve())
+    assert "profile-guided optimisation" in description

@@ -1,0 +1,50 @@
+"""Containers that claim more than there is: nothing is allocated for them, whatever a member sends or proposes."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.codec import pack, unpack
+from raftcluster.consensus.operations import decode_operation
+from raftcluster.errors import FrameError
+from tests.support.helpers import cpu_seconds
+
+
+@pytest.mark.parametrize("marker", [b"\xdd", b"\xdf"])
+def test_claims_cost_no_more_than_the_bytes_that_are_there(marker: bytes) -> None:
+    size = 10_000
+    claim = marker + (size if marker == b"\xdd" else size // 2).to_bytes(4, "big")
+    data = claim * 1_000 + b"\xc0" * (size - 5_000)
+
+    def refuse() -> None:
+        with pytest.raises(FrameError):
+            unpack(data)
+        assert decode_operation(data) is None
+
+    assert cpu_seconds(refuse) < 0.025, "each took 50 ms"
+
+
+def test_what_is_whole_is_read_as_before() -> None:
+    value = [list(range(1_000)), {str(n): [n, b"x" * n] for n in range(300)}, "text" * 500]
+    assert unpack(pack(value)) == value
+    for data in (pack(value)[:-1], pack(value) + b"\x00"):
+        with pytest.raises(FrameError):
+            unpack(data)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"\x01" + b"a secret" * 1_000, b"\xa9a secret\xff", b"\xda\xff\xffa secret"],
+    ids=["left over", "no text", "torn"],
+)
+def test_what_is_malformed_is_not_repeated_in_the_error(data: bytes) -> None:
+    """Errors of what others have sent go to logs."""
+    with pytest.raises(FrameError) as caught:
+        unpack(data)
+    assert "secret" not in str(caught.value) and len(str(caught.value)) < 200
+
+
+def test_a_value_that_cannot_be_packed_leaves_nothing_in_the_next() -> None:
+    with pytest.raises(TypeError):
+        pack(["begun", object()])
+    assert [pack(1), pack(2)] == [b"\x01", b"\x02"]

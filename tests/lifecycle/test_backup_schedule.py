@@ -1,0 +1,84 @@
+"""Backups by schedule, with a clock that the test sets."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+import raftcluster
+from raftcluster import Node, limits
+from raftcluster.cli.main import main
+from raftcluster.lifecycle.backup.schedule import DAY, KEY, ScheduledBackups
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(limits, "BACKUP_LOOK_SECONDS", 0.02)
+    raftcluster.init(tmp_path / "data", cluster="mail", node="mx1", listen=("127.0.0.1", *free_ports(1)))
+    return tmp_path / "data"
+
+
+def test_the_newest_are_kept_through_failures_and_restarts(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    now, folder = 1_893_456_000, data.parent / "backups"  # 2030-01-01
+    monkeypatch.setattr("raftcluster.node.node.ScheduledBackups", partial(ScheduledBackups, clock=lambda: now))
+
+    def name(day: int) -> str:
+        return f"mx1-{node.cluster_id[:8]}-203001{day:02}T000000Z.backup"
+
+    def wait_for(*days: int) -> None:
+        eventually(lambda: node.backups.status()["files"] == [name(day) for day in days], what=f"the days {days}")
+
+    with Node.open(data) as node:
+        node.backups.schedule(folder, every="1d", keep=2)
+        wait_for(1)
+        now += DAY
+        wait_for(1, 2)
+        with monkeypatch.context() as patch:
+            patch.setattr(node.backups, "_content", lambda: iter([b"damaged"]))
+            now += DAY
+            eventually(lambda: "backup" in node.status()["alarms"])
+            assert (folder / name(1)).exists(), "a bad backup replaces no good one"
+        wait_for(2, 3)
+        eventually(lambda: "backup" not in node.status()["alarms"])
+        node.config.set("a/b", 1)
+    others = {"monday", name(1).replace("mx1", "mx2"), "mx1-00000000-20200101T000000Z.backup", name(31)}
+    for each in (*others, f".{name(4)}.part"):
+        (folder / each).write_text("text")
+    (folder / name(4)).touch()
+    now += 5 * DAY
+    with Node.open(data) as node:
+        wait_for(3, 8)
+    assert {each.name for each in folder.iterdir()} == {name(3), name(8), *others}
+    raftcluster.restore(data.parent / "new", folder / name(8), node="NEW", listen=("127.0.0.1", *free_ports(1)))
+    with Node.open(data.parent / "new") as restored:
+        assert restored.config.get("a/b") == 1
+
+
+def test_the_command(data: Path) -> None:
+    def run(*words: object, fails: bool = False) -> str:
+        result = CliRunner().invoke(main, ["-C", str(data), "backup", "schedule", *map(str, words)])
+        assert bool(result.exit_code) == fails, result.output
+        return result.stderr if fails else result.stdout
+
+    folder = data.parent / "backups"
+    with raftcluster.Service(data, policy=None, ready_seconds=60) as service:
+        assert "name a FOLDER" in run("--keep", 3, fails=True)
+        assert "at least 1" in run(folder, "--keep", 0, fails=True)
+        assert "a minute" in run(folder, "--every", "1s", fails=True)
+        assert "install -d" in run(data / "VERSION" / "below", fails=True)
+        with pytest.raises(raftcluster.Rejected, match="backup schedule"):
+            service.node.config.local.set(KEY, 5)
+        assert "no backups" in run()
+        run(folder, "--every", "6h")
+        eventually(lambda: "Z.backup" in run())
+        assert "6 h" in run("--keep", 3)
+        found = service.node.backups.status()
+        assert found["keep"] == 3 and found["next"] > time.time() + 5 * 3600
+        assert "no backups" in run("--off") and len(list(folder.iterdir())) == 1

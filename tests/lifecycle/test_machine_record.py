@@ -1,0 +1,140 @@
+"""A data directory is opened only with all state machines with which it was used, so that no acknowledged command is refused."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from examples.counter import Counter
+from raftcluster import Node
+from raftcluster.errors import DataVersion, StorageFailed
+from raftcluster.lifecycle import backup
+from raftcluster.lifecycle.machine_record import FILE
+from raftcluster.storage.tables import LmdbTableStore
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+SECONDS = 60.0
+COUNT = 10
+
+WRITER = f"""
+import sys
+from examples.counter import Counter
+from raftcluster import Node
+from raftcluster.consensus.ports import Timing
+
+node = Node.open(sys.argv[1], machines=[Counter()], timing=Timing(checkpoint=3600.0))
+for _ in range({COUNT}):
+    print(node.propose("counter", "a"), flush=True)
+sys.stdin.read()
+"""
+
+
+class NewerCounter(Counter):
+    schema = 2
+
+
+def single(path: Path) -> Path:
+    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    return path
+
+
+@pytest.fixture(scope="module")
+def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory of a node that was killed after `COUNT` acknowledged commands, before any checkpoint."""
+    path = single(tmp_path_factory.mktemp("killed") / "node")
+    child = Child("writer", [sys.executable, "-c", WRITER, str(path)], path.with_suffix(".log"), pipes=True)
+    try:
+        assert [child.line(SECONDS) for _ in range(COUNT)] == [str(number + 1) for number in range(COUNT)]
+    finally:
+        child.kill()
+    store = LmdbTableStore(path / "tables")
+    assert store.anchor() is None, "the commands are in the log alone"
+    store.close()
+    return path
+
+
+@pytest.fixture
+def path(killed: Path, tmp_path: Path) -> Path:
+    """A copy of it."""
+    return Path(shutil.copytree(killed, tmp_path / "node"))
+
+
+def open_without(path: Path) -> None:
+    Node.open(path).close()
+
+
+def recover_without(path: Path) -> None:
+    backup.recover(path, confirm="one")
+
+
+@pytest.mark.parametrize("use", [open_without, backup.preview, recover_without])
+@pytest.mark.parametrize("recorded", [True, False])
+def test_a_directory_is_refused_without_one_of_its_state_machines(
+    path: Path, use: Callable[[Path], object], recorded: bool
+) -> None:
+    """Also a directory without a record, of an earlier version: its log names the state machine."""
+    if not recorded:
+        (path / FILE).unlink()
+    with pytest.raises(DataVersion, match=r"state machine 'counter'.*machines=\[\.\.\.\]"):
+        use(path)
+    assert (path / FILE).exists() is recorded
+    with Node.open(path, machines=[Counter()]) as node:
+        assert node.propose("counter", "a") == COUNT + 1
+    assert json.loads((path / FILE).read_text())["schemas"]["counter"] == 1
+
+
+def test_serve_refuses_a_missing_state_machine(path: Path) -> None:
+    policy = f"inet:127.0.0.1:{free_ports(1)[0]}"
+    command = [sys.executable, "-m", "raftcluster.cli", "-C", str(path), "serve", "--policy", policy]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
+    assert done.returncode == DataVersion.exit_code, done.stderr
+    assert "'counter'" in done.stderr and "Traceback" not in done.stderr
+    with Node.open(path, machines=[Counter()]) as node:
+        assert node.propose("counter", "a") == COUNT + 1
+
+
+def test_without_a_record_the_tables_name_the_state_machines(path: Path) -> None:
+    Node.open(path, machines=[Counter()]).close()
+    (path / FILE).unlink()
+    with pytest.raises(DataVersion, match="'counter'"):
+        Node.open(path)
+
+
+def test_an_earlier_schema_is_refused(path: Path) -> None:
+    Node.open(path, machines=[NewerCounter()]).close()
+    with pytest.raises(DataVersion, match=r"schema 2 of the state machine 'counter', this is schema 1.*install"):
+        Node.open(path, machines=[Counter()])
+    with Node.open(path, machines=[NewerCounter()]) as node:
+        assert node.propose("counter", "a") == COUNT + 1
+
+
+def test_a_state_machine_removed_from_the_record_is_not_required(path: Path) -> None:
+    Node.open(path, machines=[Counter()]).close()
+    (path / FILE).write_text("{}")
+    Node.open(path).close()
+
+
+def test_a_restored_directory_has_a_record(path: Path, tmp_path: Path) -> None:
+    with Node.open(path, machines=[Counter()]) as node:
+        node.backup(tmp_path / "file")
+    where = ("127.0.0.1", free_ports(1)[0])
+    raftcluster.restore(tmp_path / "new", tmp_path / "file", node="mx9", listen=where, machines=[Counter()])
+    assert json.loads((tmp_path / "new" / FILE).read_text())["schemas"]["counter"] == 1
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"counter": 1}', '{"schemas": {"counter": "1"}}', '{"former": 1}'])
+def test_a_damaged_record_is_refused(path: Path, content: str) -> None:
+    (path / FILE).write_text(content)
+    with pytest.raises(StorageFailed, match=FILE):
+        Node.open(path, machines=[Counter()])

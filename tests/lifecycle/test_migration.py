@@ -1,0 +1,327 @@
+"""State machines are added, upgraded and removed node by node; a program with less than the data holds is refused."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+import raftcluster
+from examples.counter import Counter
+from raftcluster import Migration, Node, StateMachine, Tables, limits
+from raftcluster.cli.main import main
+from raftcluster.codec import Value
+from raftcluster.consensus.ports import Bounds, Timing
+from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, Unavailable
+from raftcluster.feature_gate import BY_DEFAULT
+from raftcluster.lifecycle import backup, builtin_machines
+from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+Program = Sequence[StateMachine | Migration]
+STEP = 1_000_000
+FEW_ROWS, ROWS = 30 * limits.PURGE_ROWS, 150 * limits.PURGE_ROWS
+
+
+class Counter2(Counter):
+    """Counts in other steps, so that a total shows which version has applied how many commands."""
+
+    schema = 2
+
+    def apply(self, command: Value, tables: Tables, time: int) -> Value:
+        total = int(tables.get("totals", command.encode()) or b"0") + STEP
+        tables.put("totals", command.encode(), str(total).encode())
+        return total
+
+
+class Added(Counter):
+    """Counts entries too: its tables differ if nodes begin to run it at different ones."""
+
+    name = "added"
+
+    def tick(self, tables: Tables, time: int) -> None:
+        self.apply("entries", tables, time)
+
+
+class Removed(Added):
+    name = "removed"
+
+    def apply(self, command: Value, tables: Tables, time: int) -> Value:
+        for row in range(command if isinstance(command, int) else 0):
+            tables.put("totals", b"%d" % row, b"1")
+        return super().apply("entries", tables, time)
+
+
+BEFORE: Program = [Counter(), Removed()]
+DURING: Program = [Migration(old=Counter(), new=Counter2()), Migration(old=Removed()), Migration(new=Added())]
+AFTER: Program = [Counter2(), Added()]
+
+
+def restart(cluster: Cluster, number: int, machines: Program, **settings: Any) -> Node:
+    cluster.stop(number)
+    node = cluster.start(number, machines=machines, **settings)
+    eventually(lambda: len(node.mesh.links()) == len(cluster.nodes) - 1, SECONDS, "it links with all")
+    return node
+
+
+def count(node: Node) -> int:
+    return int(node.propose("counter", "a", deadline=SECONDS))
+
+
+def wait_migrated(*nodes: Node) -> None:
+    eventually(lambda: all(each.schemas()["counter"] == 2 for each in nodes), SECONDS, "the migration")
+
+
+def removed_rows(node: Node) -> int:
+    """The number of the removed machine's rows, after a check that all members have the same tables."""
+    report = node.verify(deadline=SECONDS)
+    report.check()
+    return sum(each.rows for each in report.tables if each.table.startswith("removed."))
+
+
+def join(cluster: Cluster, number: int, machines: Program, **more: Any) -> None:
+    name, listen = f"mx{number}", ("127.0.0.1", free_ports(1)[0])
+    token, address = cluster.nodes[0].members.invite(name), ("127.0.0.1", cluster.ports[0])
+    joined(cluster.path(number), address=address, token=token, node=name, listen=listen, machines=machines, **more)
+
+
+def test_a_cluster_in_use_migrates_node_by_node(tmp_path: Path) -> None:
+    totals: list[int] = []
+
+    def restart_in_use(number: int, machines: Program) -> None:
+        other, done = cluster.nodes[(number + 1) % 3], Event()
+
+        def use() -> None:
+            while not done.wait(0.005):
+                totals.append(count(other))
+            totals.append(count(other))
+
+        with ThreadPoolExecutor() as pool:
+            using = pool.submit(use)
+            try:
+                restart(cluster, number, machines)
+                removed_rows(other)
+            finally:
+                done.set()
+            using.result()
+
+    with Cluster(tmp_path, 3, lambda: BEFORE) as cluster:
+        cluster.nodes[0].propose("removed", FEW_ROWS, deadline=SECONDS)
+        for number, machines in ((0, DURING), (0, BEFORE), (0, DURING), (1, DURING)):
+            restart_in_use(number, machines)
+        first = cluster.nodes[0]
+        eventually(
+            lambda: [each.missing for each in first.members.features() if ".machine." in each.name] == [["mx2"]] * 3
+        )
+        assert totals[-1] == len(totals) and removed_rows(first) > FEW_ROWS
+        with pytest.raises(Rejected, match="no state machine is called 'added'"):
+            first.propose("added", "a", deadline=SECONDS)
+
+        restart_in_use(2, DURING)
+        wait_migrated(*cluster.nodes.values())
+        assert first.propose("added", "a", deadline=SECONDS) == 1
+        with pytest.raises(Rejected, match="no state machine is called 'removed'"):
+            first.propose("removed", 1, deadline=SECONDS)
+
+        for number in range(3):
+            restart_in_use(number, AFTER)
+        first = cluster.nodes[0]
+        totals += [count(first) for _ in range(removed_rows(first) // limits.PURGE_ROWS + 1)]
+        assert removed_rows(first) == 0
+        assert [sum(divmod(total, STEP)) for total in totals] == list(range(1, len(totals) + 1)), "each counts once"
+        assert not any(each.missing for each in first.members.features() if ".machine." in each.name)
+
+
+def test_hosts_join_after_a_migration(tmp_path: Path) -> None:
+    """The log is short enough to be kept whole, and the removed rows are still being deleted."""
+    with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
+        count(cluster.nodes[0])
+        cluster.nodes[0].propose("removed", ROWS, deadline=SECONDS)
+        first = restart(cluster, 0, DURING)
+        wait_migrated(first)
+        first.backup(tmp_path / "checkpointed")
+        with pytest.raises(LinkRefused, match="added 1 there, 'absent' here; counter 2 there, 1 here"):
+            join(cluster, 9, BEFORE)
+        for number, machines in ((1, AFTER), (2, DURING)):
+            join(cluster, number, machines)
+            assert count(cluster.start(number, machines=machines)) == 1 + number * STEP
+            eventually(cluster.settled, SECONDS)
+        assert 0 < removed_rows(first) < ROWS
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+def test_a_node_that_missed_the_migration_needs_it(
+    tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    """So does one that missed a feature, which it learns of only from a peer's entries or snapshot."""
+    new: dict[str, Any] = {"features": ["test.new"], "bounds": Bounds(keep_entries=0) if by_snapshot else None}
+    with Cluster(tmp_path, 3, lambda: BEFORE) as cluster:
+        last = restart(cluster, 2, DURING, **new)
+        eventually(lambda: any(each.name == "test.new" for each in last.members.features()), SECONDS)
+        restart(cluster, 1, DURING, **new)
+        cluster.stop(2)
+        count(cluster.nodes[0])
+        restart(cluster, 0, DURING, **new)
+        wait_migrated(*cluster.nodes.values())
+        for number in (0, 1):
+            count(restart(cluster, number, AFTER, **new))
+        with pytest.raises(DataVersion, match="migration of the state machine 'added' is not finished"):
+            cluster.start(2, machines=AFTER, **new)
+        caplog.clear()
+        caplog.set_level("INFO", "raftcluster.node")
+        with pytest.raises(DataVersion, match=r"has enabled test\.new"):
+            cluster.start(2, machines=DURING)
+        eventually(lambda: ("rows as of entry" in caplog.text) is by_snapshot)
+        assert count(cluster.start(2, machines=DURING, **new)) == 1 + 3 * STEP
+        assert removed_rows(cluster.nodes[2]) == 0
+
+
+def test_a_program_that_the_peers_refused_does_not_bar_the_right_one(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, lambda: BEFORE) as cluster:
+        count(cluster.nodes[1])
+        cluster.stop(1)
+        with pytest.raises(Unavailable):
+            cluster.start(1, machines=[*AFTER, Removed()], ready_seconds=0.1)
+        assert count(cluster.start(1)) == 2
+
+
+def migrated(top: Path, size: int) -> Path:
+    """Backups from `before` and `after` the migrations; `killed` has them in its log only, `node0` in its checkpoint."""
+    with Cluster(top, size, lambda: BEFORE) as cluster:
+        count(cluster.nodes[0])
+        cluster.nodes[0].backup(top / "before")
+        for number in reversed(range(size)):
+            restart(cluster, number, DURING, timing=Timing(checkpoint=3600.0))
+        node = cluster.nodes[0]
+        wait_migrated(node)
+        count(node)
+        with suppress(shutil.Error):  # temporary files come and go
+            shutil.copytree(top / "node0", top / "killed")
+        node.backup(top / "after")
+    return top
+
+
+@pytest.fixture(scope="module")
+def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return migrated(tmp_path_factory.mktemp("single"), 1)
+
+
+@pytest.fixture(scope="module")
+def survivor(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The same of a node that needs `recover`."""
+    return migrated(tmp_path_factory.mktemp("pair"), 2)
+
+
+def opened(path: Path, machines: Program) -> None:
+    Node.open(path, machines=machines).close()
+
+
+def recovered(path: Path, machines: Program) -> None:
+    backup.recover(path, confirm="test", force=True, machines=machines)
+
+
+def scrubbed(path: Path, machines: Program) -> None:
+    raftcluster.scrub(path, machines=machines).check()
+
+
+@pytest.mark.parametrize("use", [opened, recovered, scrubbed])
+def test_a_migrated_directory_is_refused_with_less(
+    stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
+) -> None:
+    path = Path(shutil.copytree((survivor if use is recovered else stored) / "node0", tmp_path / "node"))
+    wrong: list[tuple[Program, str]] = [
+        ([Counter2()], "'added', which this program lacks"),
+        ([Counter(), Added()], "schema 2 of the state machine 'counter', this is schema 1"),
+        ([*AFTER, Removed()], "'removed' was removed"),
+        ([*AFTER, Migration(new=Removed())], "'removed' was removed"),
+    ]
+    for machines, text in wrong:
+        with pytest.raises(DataVersion, match=text):
+            use(path, machines)
+    use(path, AFTER)
+    with Node.open(path, machines=DURING) as node:
+        assert count(node) == 1 + 2 * STEP
+
+
+@pytest.mark.parametrize("use", [opened, recovered])
+def test_a_migration_in_the_log_needs_both_machines(
+    stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
+) -> None:
+    path = Path(shutil.copytree((survivor if use is recovered else stored) / "killed", tmp_path / "node"))
+    with pytest.raises(DataVersion, match="is not finished"):
+        use(path, AFTER)
+    with pytest.raises(DataVersion, match=r"has enabled .*counter\.2"):
+        use(path, BEFORE)
+    use(path, DURING)
+    with Node.open(path, machines=AFTER) as node:
+        assert count(node) == 1 + 2 * STEP
+
+
+@pytest.mark.parametrize(
+    ("file", "wrong", "right", "steps"),
+    [("before", AFTER, DURING, 1), ("after", BEFORE, DURING, 2), ("after", [], AFTER, 2)],
+)
+def test_a_backup_is_restored_with_its_machines(
+    stored: Path, tmp_path: Path, file: str, wrong: Program, right: Program, steps: int
+) -> None:
+    path, listen = tmp_path / "node", ("127.0.0.1", free_ports(1)[0])
+    with pytest.raises(BackupForeign, match=r"counter \d in the backup"):
+        raftcluster.restore(path, stored / file, node="mx", listen=listen, machines=wrong)
+    assert not path.exists()
+    raftcluster.restore(path, stored / file, node="mx", listen=listen, machines=right)
+    with Node.open(path, machines=right) as node:
+        wait_migrated(node)
+        assert count(node) == 1 + steps * STEP
+
+
+def test_a_request_file_is_checked_against_the_migrations(stored: Path, tmp_path: Path) -> None:
+    def request(name: str, machines: Program) -> Value:
+        file, listen = tmp_path / f"{name}.request", ("127.0.0.1", free_ports(1)[0])
+        raftcluster.request_certificate(tmp_path / name, file, node=name, listen=listen, machines=machines)
+        return file.read_bytes()
+
+    with Node.open(shutil.copytree(stored / "node0", tmp_path / "node"), machines=AFTER) as node:
+        with pytest.raises(Rejected, match="counter: 2 here, 1 there"):
+            node.certs.export(request("mx1", BEFORE))
+        node.certs.export(request("mx2", DURING))
+        assert [each.name for each in node.members.list()] == ["mx0", "mx2"]
+
+
+def test_the_command_line_names_what_it_cannot_inspect(stored: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    command = ["-C", str(stored / "node0"), "verify", "--offline"]
+    assert json.loads(CliRunner().invoke(main, [*command, "--json"]).stdout)["uninspected"] == ["added", "counter"]
+    shown = CliRunner().invoke(main, command)
+    assert shown.exit_code == 0 and "not inspected without the embedding program: added, counter" in shown.stdout
+    monkeypatch.setattr(builtin_machines, "FEATURES", BY_DEFAULT)
+    shown = CliRunner().invoke(main, command)
+    assert shown.exit_code == DataVersion.exit_code and "raftcluster.migrations" in shown.output
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {},
+        {"new": Counter2},
+        {"old": "counter"},
+        {"old": Counter2(), "new": Counter()},
+        {"old": Added(), "new": Counter2()},
+    ],
+)
+def test_an_invalid_migration_is_rejected(wrong: dict[str, Any]) -> None:
+    with pytest.raises(Rejected, match="migrat"):
+        Migration(**wrong)
+
+
+def test_two_versions_of_a_machine_need_a_migration(stored: Path) -> None:
+    with pytest.raises(Rejected, match=r"two state machines are called 'counter'.*Migration"):
+        Node.open(stored / "node0", machines=[Counter(), *AFTER])

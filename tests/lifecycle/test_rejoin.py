@@ -1,0 +1,146 @@
+"""`rejoin` in clusters of real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from examples.counter import Counter
+from raftcluster import failpoints
+from raftcluster.errors import Rejected, StorageRefusal, Unavailable
+from raftcluster.membership import decisions, generations
+from raftcluster.membership.actions import Action, NodeState
+from raftcluster.membership.joining import join_protocol
+from raftcluster.membership.records import Generation
+from raftcluster.membership.tables import ClusterView
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+
+MOVE = "rejoin.move"
+
+
+def content(folder: Path) -> dict[str, bytes]:
+    return {str(each.relative_to(folder)): each.read_bytes() for each in folder.rglob("*") if each.is_file()}
+
+
+def command(path: Path, *arguments: str, failpoint: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, **({failpoints.VARIABLE: failpoint} if failpoint else {})}
+    line = [sys.executable, "-m", "raftcluster.cli", "-C", str(path), "rejoin", "--json", *arguments]
+    return subprocess.run(line, env=environment, input=stdin, capture_output=True, text=True, check=False)
+
+
+def wait_until_all_vote(cluster: Cluster) -> None:
+    ids = {node.id for node in cluster.nodes.values()}
+    eventually(lambda: set(cluster.nodes[1].status()["voters"]) == ids and cluster.settled(), SECONDS, "all vote")
+
+
+def refusal(path: Path) -> Rejected:
+    """The refusal of a `rejoin` that leaves the directory as it was."""
+    before = content(path)
+    with pytest.raises(Rejected) as refused:
+        raftcluster.rejoin(path)
+    assert content(path) == before
+    return refused.value
+
+
+def exclude_stopped_members_soon(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the collection of certificate requests, but not for the members that run now, however slow they are."""
+    running, advance = {node.id for node in cluster.nodes.values()}, decisions._advance
+
+    def patiently(view: ClusterView, coming: Generation, local: NodeState) -> list[Action]:
+        is_early = coming.phase == "collect" and not running <= coming.requests.keys()
+        return [] if is_early else advance(view, coming, local)
+
+    monkeypatch.setattr(decisions, "_advance", patiently)
+    for module in (decisions, generations):
+        monkeypatch.setattr(module, "COLLECT_MS", 2_000)
+
+
+def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 5, lambda: [Counter()]) as cluster:
+        old = cluster.nodes[0]
+        old.config.local.set("local/mine", 7)
+        total = old.propose("counter", "mail")
+        with pytest.raises(StorageRefusal, match="already used"):
+            raftcluster.rejoin(cluster.path(0))
+        cluster.stop(0)
+        cluster.stop(4)
+        exclude_stopped_members_soon(cluster, monkeypatch)
+        for file in [cluster.path(0) / "receipts.json", *(cluster.path(0) / "log").iterdir()]:
+            file.write_bytes(b"damaged")
+        before = content(cluster.path(0))
+        assert "passes its machines" in refusal(cluster.path(0)).remedy
+
+        done = raftcluster.rejoin(cluster.path(0), machines=[Counter()])
+        raftcluster.rejoin(cluster.path(4), machines=[Counter()])  # It has missed a generation, and mx0 is still down.
+
+        assert not (cluster.path(0) / "receipts.json").exists()
+        assert before.items() <= (content(cluster.path(0)) | content(Path(done.former_data))).items()
+        monkeypatch.setattr(decisions, "COLLECT_MS", 60_000)  # The leader leaves out no member that is merely slow.
+        cluster.start(4)
+        new = cluster.start(0)
+        wait_until_all_vote(cluster)
+        assert done.former_id == old.id != new.id == done.node_id
+        assert new.facts == {**old.facts, "node_id": new.id}
+        assert new.config.local.get("local/mine") == 7
+        assert new.propose("counter", "mail") == total + 1
+
+
+def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"
+        members = cluster.nodes[0].members
+        cluster.stop(2)
+        shutil.copytree(path, outdated)
+        cluster.start(2).certs.rotate()
+        wait_until_all_vote(cluster)
+        cluster.stop(2)
+        shutil.copytree(path, removed)
+
+        error = refusal(outdated)
+        assert error.code == "pin" and "members replace mx2 mx2" in error.remedy
+        with monkeypatch.context() as released:
+            released.delitem(join_protocol.JOIN_OPTIONAL, "former")
+            error = refusal(path)
+        assert error.code == "older-version" and "members replace mx2 mx2" in error.remedy
+
+        owner = os.geteuid() or 4711
+        for each in (path, *path.rglob("*")):
+            os.chown(each, owner, -1)
+        # With the new certificate half stored, with the old data half aside, with the new data half in place.
+        for failpoint in ("file.rename.after:8", f"{MOVE}:2", "file.rename.after:2", MOVE):
+            assert command(path, failpoint=failpoint).returncode == -signal.SIGKILL
+        with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was begun"):
+            cluster.start(2)
+        done = json.loads(command(path).stdout)
+        assert {each.stat().st_uid for each in path.rglob("*")} == {owner}
+        assert content(Path(done["former_data"]) / "log") == content(removed / "log")
+        assert cluster.start(2).id == done["node_id"]
+        wait_until_all_vote(cluster)
+        assert len(members.list(removed=True)) == 4
+
+        error = refusal(removed)
+        assert error.code == "removed" and "invite mx2" in error.remedy
+
+        cluster.stop(2)
+        answer = command(outdated, "--invited", stdin=str(members.replace("mx2", "mx2")))
+        assert json.loads(answer.stdout)["node_id"] == members.get("mx2").node_id
+        eventually(cluster.settled, SECONDS)
+
+        cluster.stop(1)
+        monkeypatch.setattr(join_protocol, "PROGRESS_SECONDS", 2.0)
+        error = refusal(cluster.path(1))
+        assert error.code == "no-quorum" and "raftcluster recover" in error.remedy
+        cluster.stop(0)
+        with pytest.raises(Unavailable, match="raftcluster recover"):
+            raftcluster.rejoin(cluster.path(1))

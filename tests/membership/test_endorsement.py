@@ -1,0 +1,47 @@
+"""Verification of a generation before its endorsement, with real certificates."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from raftcluster.membership import endorsement
+from raftcluster.membership.keystore import Keystore
+from raftcluster.transport.certificates import fingerprint, issue, make_request
+from tests.support.cluster_log import Log
+from tests.support.cluster_log import key as stand_in
+from tests.support.cluster_world import three
+from tests.support.hierarchy import key
+
+
+class Signing:
+    """A keystore that signs everything."""
+
+    def endorse(self, sequence: int, digest: bytes, signing: int) -> list[bytes]:
+        return [b"key", b"signature"]
+
+
+def rotating() -> Log:
+    """Three voters, and a generation in the phase `trust`."""
+    log = three()
+    number = log.apply("rotate", "x", [], True)
+    for node in log.pending().members:
+        log.apply("csr", number, node, make_request(key("c1", node, number), node))
+    requests = dict(log.pending().requests)
+    manifest = endorsement.manifest(log.view, requests)
+    made = issue("c1", number, requests, manifest)
+    issued = {
+        node: [request, made.certificates[node], fingerprint(made.certificates[node])]
+        for node, request in requests.items()
+    }
+    log.apply("minted", number, made.root_pem, manifest, made.manifest_signature, issued)
+    return log
+
+
+def test_a_generation_is_endorsed_although_a_member_is_removed_meanwhile() -> None:
+    """The manifest still names the removed member; that must not count as a contradiction."""
+    log = rotating()
+    assert log.apply("removed", "n3") is None and log.pending().phase == "trust"
+    for node in ("n1", "n2"):
+        assert endorsement.endorse_generation(log.view, node, cast(Keystore, Signing())) == [b"key", b"signature"]
+        log.apply("trusted", log.pending().number, node, [stand_in(log.head().generation, node), b"signature"])
+    assert log.pending().phase == "switch"

@@ -1,0 +1,110 @@
+"""A program without a feature that the cluster has enabled does not use the cluster's data, however it comes by it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node
+from raftcluster.errors import BackupForeign, DataVersion
+from raftcluster.feature_gate import BY_DEFAULT
+from raftcluster.lifecycle import backup
+from tests.support.clusters import Cluster
+from tests.support.features import requested_features
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+FEATURE = "testing.next"
+LIBRARY_FEATURE = "raftcluster.next"
+SECONDS = 60.0
+ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    """The stopped only node of a cluster with `FEATURE`."""
+    raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    with Node.open(tmp_path / "mx0", features=[FEATURE]) as node:
+        eventually(lambda: [each.enabled for each in requested_features(node)] == [True])
+        node.backup(tmp_path / "file")
+    return tmp_path / "mx0"
+
+
+def test_a_node_stops_when_what_it_does_not_understand_is_enabled(tmp_path: Path) -> None:
+    """It went on and applied what it did not understand, when it had been set back to an older version after its newer one had
+    reported: the last member's report enables, and nobody asked this node again before its next start."""
+    path, port = tmp_path / "mx0", free_ports(1)[0]
+    raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", port), product="mta/1.0")
+    with Node.open(path, product="mta/1.0") as node:
+        node.submit("cluster", ["report", node.facts["node_id"], "mta/1.1", [FEATURE]], lambda *_: None)
+        failure = eventually(lambda: node.failure, what="it stops")
+        assert isinstance(failure, DataVersion) and FEATURE in str(failure)
+        with pytest.raises(DataVersion):
+            node.config.set("mail.hostname", "after")
+    with Node.open(path, product="mta/1.1", features=[FEATURE]) as node:
+        eventually(lambda: [each.enabled for each in requested_features(node)] == [True])
+
+
+def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
+    file, new = path.with_name("file"), path.with_name("new")
+    about = {"node": "mx9", "listen": ("127.0.0.1", free_ports(1)[0])}
+    assert backup.verify(file).features == [*BY_DEFAULT, FEATURE]
+    with pytest.raises(BackupForeign, match=FEATURE):
+        raftcluster.restore(new, file, features=[], **about)  # type: ignore[arg-type]
+    assert not new.exists()
+    raftcluster.restore(new, file, **about)  # type: ignore[arg-type]
+    with pytest.raises(DataVersion, match=FEATURE):
+        Node.open(new, features=[])
+    with Node.open(new) as node:  # as programs for release 0.1 do
+        assert FEATURE in node.status()["alarms"]["features"]
+    with Node.open(new, features=[FEATURE]) as node:
+        assert [each.enabled for each in requested_features(node)] == [True]
+        assert "features" not in node.status()["alarms"]
+    with pytest.raises(DataVersion, match=FEATURE):
+        Node.open(new)
+
+
+def test_recover_refuses_without_an_enabled_feature(path: Path) -> None:
+    for use in (backup.preview, lambda path, **given: backup.recover(path, confirm="mail", **given)):
+        with pytest.raises(DataVersion, match=FEATURE):
+            use(path, features=[])
+    assert backup.preview(path, features=[FEATURE]).cluster == backup.preview(path).cluster == "mail"
+
+
+def test_features_of_the_library_are_always_checked(path: Path) -> None:
+    with Node.open(path, features=[FEATURE, LIBRARY_FEATURE]) as node:
+        node.members.enable_feature(LIBRARY_FEATURE)
+        node.backup(path.with_name("newer"))
+    with pytest.raises(DataVersion, match=LIBRARY_FEATURE):
+        backup.preview(path)
+    where = ("127.0.0.1", free_ports(1)[0])
+    with pytest.raises(BackupForeign, match=LIBRARY_FEATURE):
+        raftcluster.restore(path.with_name("new"), path.with_name("newer"), node="mx9", listen=where)
+
+
+def test_a_snapshot_with_an_enabled_feature_stops_a_program_without_it(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        sleeper = next(number for number in cluster.nodes if number != cluster.leader())
+        others = [number for number in cluster.nodes if number != sleeper]
+        cluster.stop(sleeper)
+        cluster.start(sleeper, features=[FEATURE])
+        eventually(lambda: [each.name for each in requested_features(cluster.nodes[sleeper])] == [FEATURE])
+        last = cluster.nodes[sleeper].status()["last_index"]
+        cluster.stop(sleeper)
+        for number in others:
+            cluster.stop(number)
+            cluster.start(number, features=[FEATURE])
+        writer = cluster.nodes[others[0]]
+        eventually(lambda: [each.enabled for each in requested_features(writer)] == [True])
+        for number in range(ENTRIES):
+            writer.config.set(f"away/{number % 50}", number, deadline=SECONDS)
+        states = [node.status for node in cluster.nodes.values()]
+        eventually(lambda: all(s["last_index"] - s["log_entries"] > last for s in (each() for each in states)))
+        node = cluster.start(sleeper, ready_seconds=0)
+        assert isinstance(eventually(lambda: node.failure, SECONDS, "it stops"), DataVersion)
+        cluster.stop(sleeper)
+        with pytest.raises(DataVersion, match=FEATURE):
+            Node.open(cluster.path(sleeper))

@@ -1,0 +1,88 @@
+"""Joining where names cannot be looked up. The resolver is replaced by a table."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, limits
+from raftcluster.errors import Rejected
+from raftcluster.membership.joining import address_trial
+from raftcluster.transport import sockets
+from tests.support.clusters import joined
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+HERE = "127.0.0.1"
+
+
+@pytest.fixture(autouse=True)
+def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    known: dict[str, str] = {}
+    real = socket.getaddrinfo
+
+    def look_up(host: str, port: int, *, type: int, flags: int) -> Any:
+        return real(known.get(host, host), port, type=type, flags=flags | socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(limits, "JOIN_PER_SECOND", 50.0)
+    return known
+
+
+@pytest.fixture
+def first(tmp_path: Path) -> Iterator[Node]:
+    (port,) = free_ports(1)
+    raftcluster.init(tmp_path / "p", cluster="mail", node="P.", listen=(HERE, port), advertise=("p.invalid", port))
+    with Node.open(tmp_path / "p") as node:
+        yield node
+
+
+def invited(first: Node, name: str) -> dict[str, Any]:
+    (port,) = free_ports(1)
+    place = {"node": name.upper(), "listen": (HERE, port), "advertise": (f"{name}.invalid", port)}
+    return {**place, "address": first.mesh.address, "token": first.members.invite(name)}
+
+
+def hosts(node: Node) -> dict[str, str]:
+    return {each.name: each.host for each in node.members.list()}
+
+
+def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: Node, tmp_path: Path) -> None:
+    said: list[str] = []
+    joined(tmp_path / "q", **invited(first, "q"), progress=said.append)
+    assert hosts(first) == {"p": HERE, "q": HERE}
+    assert all(f"{name} gets the address {HERE}" in str(said) for name in "pq")
+    with Node.open(tmp_path / "q"):
+        eventually(lambda: len(first.status()["voters"]) == 2)
+
+
+def test_a_name_that_other_members_use_is_not_replaced(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
+    names |= {"p.invalid": HERE, "q.invalid": HERE}
+    joined(tmp_path / "q", **invited(first, "q"))
+    del names["p.invalid"]
+    with pytest.raises(Rejected, match=r"r cannot look up p\.invalid.*/etc/hosts.*--advertise"):
+        joined(tmp_path / "r", **invited(first, "r"))
+    assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
+
+
+def test_a_host_that_cannot_be_reached_keeps_its_token(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
+    how, said = invited(first, "q"), list[str]()
+    how["listen"] = ("127.0.0.2", how["listen"][1])  # It connects from another address, as behind NAT.
+    with pytest.raises(Rejected, match=r"cannot look up q\.invalid.*/etc/hosts.*--advertise"):
+        joined(tmp_path / "q", **how)
+    assert hosts(first) == {"p": "p.invalid"}
+    names["q.invalid"] = "127.0.0.3"
+    joined(tmp_path / "q", **how, progress=said.append)
+    assert "warning: q does not answer at q.invalid" in str(said), "its port may be opened later"
+
+
+def test_a_loopback_address_leads_to_no_other_host(names: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    names["debian"] = "127.0.1.1"
+    monkeypatch.setattr(sockets, "is_local", lambda address: False)
+    assert address_trial._try_all([("debian", 1)], ("192.0.2.1", 1), is_listening=False) == [address_trial.UNKNOWN]

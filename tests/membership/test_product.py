@@ -1,0 +1,67 @@
+"""The product's name is changed while nodes with the former one go on."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftcluster.membership.actions import Alarm, Propose
+from raftcluster.membership.audit_trail import attributed, read_newest
+from raftcluster.membership.decisions import decide
+from tests.membership.test_decisions import ALONE
+from tests.membership.test_machine import three
+from tests.support.cluster_log import Log
+
+
+def report(log: Log, node: str, product: str) -> None:
+    log.apply("report", node, product, [])
+
+
+def test_both_names_are_valid_until_all_members_have_the_new_one() -> None:
+    log = three()
+    assert log.view.products == []
+    assert log.refused("report", "n1", "gateway/2.0", []) == "incompatible"
+    assert log.apply("product", "gateway/2.0") == "mta/1.0"
+    assert log.view.products == ["gateway", "mta"]
+    report(log, "n1", "gateway/2.0")
+    report(log, "n2", "gateway/2.0")
+    report(log, "n2", "mta/1.1")
+    report(log, "n2", "gateway/2.0")
+    assert log.refused("report", "n3", "other/1.0", []) == "incompatible"
+    assert log.view.products == ["gateway", "mta"]
+    report(log, "n3", "gateway/2.1")
+    assert log.view.products == []
+    assert log.refused("report", "n3", "mta/1.1", []) == "incompatible"
+
+
+def test_a_second_renaming_waits_for_the_first() -> None:
+    log = three()
+    log.apply("product", "gateway")
+    report(log, "n1", "gateway/2.0")
+    assert log.refused("product", "filter") == "renaming"
+    log.apply("product", "mta")
+    assert log.view.products == ["mta", "gateway"]
+    report(log, "n1", "mta/1.0")
+    assert log.view.products == []
+
+
+def test_malformed_products_are_rejected() -> None:
+    log = three()
+    for product in ("", "/1.0", " gateway", "gat\nway", "gätway", "g" * 101):
+        assert log.refused("product", product) == "bad-product"
+
+
+def test_a_renaming_is_in_the_audit_trail_once() -> None:
+    log = three()
+    for _ in range(2):
+        log.apply(*attributed(["product", "gateway/2.0"], "anna", "mx1", "sold"))
+    told = [(each.action, each.subject) for each in read_newest(log.replicas[0][1], 10) if each.action == "rename"]
+    assert told == [("rename", "mta/1.0 to gateway/2.0")]
+
+
+def test_a_node_of_another_product_names_the_remedy() -> None:
+    log = three()
+    mine = replace(ALONE, product="gateway/2.0")
+    alarms = [each for each in decide(log.view, mine) if isinstance(each, Alarm)]
+    assert ["members rename-product" in each.text for each in alarms if each.code == "incompatible"] == [True]
+    log.apply("product", "gateway")
+    assert Propose(["report", "n1", "gateway/2.0", []]) in decide(log.view, mine)

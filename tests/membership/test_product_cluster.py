@@ -1,0 +1,74 @@
+"""The product of a cluster: named by the first program that opens it, and renamed node by node."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node
+from raftcluster.errors import Unavailable
+from raftcluster.host import PRODUCT
+from raftcluster.membership.product import FEATURE
+from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+FORMER = "mail-gateway/4.2"
+NEW = "mail-fortress/5.0"
+
+
+def test_the_first_program_that_opens_a_cluster_names_its_product(tmp_path: Path) -> None:
+    first, second = free_ports(2)
+    raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", first))
+    with Node.open(tmp_path / "mx0", product=FORMER) as node:
+        assert node.members.facts().product == FORMER
+        token = node.members.invite("mx1")
+        where = {"address": ("127.0.0.1", first), "listen": ("127.0.0.1", second)}
+        joined(tmp_path / "mx1", token=token, node="mx1", product=FORMER, **where)
+        with Node.open(tmp_path / "mx1", product=FORMER, ready_seconds=SECONDS) as other:
+            eventually(lambda: len(other.status()["voters"]) == 2, SECONDS)
+            eventually(lambda: not node.status()["alarms"], SECONDS)
+    assert json.loads((tmp_path / "mx0" / "node.json").read_text())["product"] == FORMER
+
+
+def test_a_named_product_is_kept(tmp_path: Path) -> None:
+    where = ("127.0.0.1", free_ports(1)[0])
+    raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=where, product=FORMER)
+    with Node.open(tmp_path / "mx0") as node:
+        assert node.members.facts().product == FORMER
+        alarm = eventually(lambda: node.status()["alarms"].get("incompatible"))
+        assert "rename-product" in alarm
+        node.members.rename_product(PRODUCT)
+        eventually(lambda: not node.status()["alarms"])
+
+
+def test_a_running_cluster_is_renamed_node_by_node(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        down = next(number for number in cluster.nodes if number != cluster.leader())
+        up = [number for number in cluster.nodes if number != down]
+        cluster.nodes[up[0]].members.enable_feature(FEATURE)
+        eventually(cluster.settled, SECONDS, "all have the feature")
+        cluster.stop(down)
+        cluster.nodes[up[0]].members.rename_product(NEW, reason="sold")
+        cluster.start(down, product=NEW)  # it has missed the command
+        for number in up:
+            eventually(cluster.settled, SECONDS, "all are linked")
+            cluster.stop(number)
+            cluster.start(number, product=NEW)
+        node = cluster.nodes[down]
+        eventually(lambda: {each.product for each in node.members.list()} == {NEW}, SECONDS)
+        assert node.members.facts().product == NEW
+        eventually(cluster.settled, SECONDS, "all have applied that the former name ends")
+        eventually(
+            lambda: not any(cluster.nodes[number].mesh._trust.hello("raft").get("products") for number in up),
+            what="their listeners know it",
+        )
+        cluster.stop(down)
+        with pytest.raises(Unavailable):
+            Node.open(cluster.path(down), ready_seconds=2.0)
+        cluster.start(down, product=NEW)
+        eventually(cluster.settled, SECONDS)

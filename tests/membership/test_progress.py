@@ -1,0 +1,30 @@
+"""The progress text of a certificate generation."""
+
+from __future__ import annotations
+
+from raftcluster.membership.joining.admission import generation_progress
+from tests.support.cluster_world import three
+
+
+def test_progress_names_the_members_that_are_waited_for() -> None:
+    log = three()
+    names = {each.node_id: each.name for each in log.view.live().values()}
+    number = log.view.newest + 1
+    assert generation_progress(log.view, number) == f"generation {number}: not under way"
+    log.apply("rotate", "x", [], False)
+    log.apply("csr", number, "n1", b"csr-n1")
+    waits = f"waiting for {names['n2']}, {names['n3']}"
+    assert generation_progress(log.view, number) == f"generation {number}: requests 1/3, {waits}"
+    for node in ("n2", "n3"):
+        log.apply("csr", number, node, f"csr-{node}".encode())
+    assert generation_progress(log.view, number) == f"generation {number}: requests 3/3"
+    log.mint()
+    log.trust("n1")
+    assert generation_progress(log.view, number) == f"generation {number}: minted, trusted 1/3, {waits}"
+    log.trust("n2", "n3")
+    log.apply("switch", number) if log.pending().phase == "trust" else None
+    log.switch("n1")
+    assert generation_progress(log.view, number) == f"generation {number}: minted, switched 1/3, {waits}"
+    log.switch("n2", "n3")
+    log.apply("retire", number)
+    assert generation_progress(log.view, number) == f"generation {number}: in force"

@@ -1,0 +1,196 @@
+"""The reconciler repeats a step that has failed half-way."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from raftcluster.errors import StorageFull, Unavailable
+from raftcluster.membership import reconciler
+from raftcluster.membership.actions import StopRemoved
+from raftcluster.membership.cleanup import Teardown
+from raftcluster.membership.creation import init
+from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.reconciler import Reconciler
+from raftcluster.membership.tables import ClusterView
+from raftcluster.node.node import Node
+from raftcluster.records.events.log import EventLog
+from raftcluster.records.events.recorder import Recorder
+from raftcluster.records.events.system_log import SystemLog
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.certificates import make_request, new_key, request_hash
+from raftcluster.transport.ports import Identity, LinkInfo, Links, Peer
+from tests.support.cluster_nodes import PRODUCT, Access, Engine
+from tests.support.helpers import no_more_threads
+
+ABOUT = {"product": PRODUCT, "schema": {"cluster": 1}}
+
+
+class RecordedLinks:
+    """Links that record how the reconciler configures them."""
+
+    def __init__(self) -> None:
+        self.peers: set[str] = set()
+        self.generation = 1
+        self.trusted = 1
+        self.outcomes: list[Exception | None] = []
+        """What comes of the next changes."""
+
+    def configure(self, peers: Mapping[str, Peer]) -> None:
+        self._fail()
+        self.peers = set(peers)
+
+    def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
+        self._fail()
+        self.generation, self.trusted = identity.generation, len(roots)
+
+    def describe(self, about: Mapping[str, object]) -> None: ...
+    def relink(self, peers: Collection[str]) -> None: ...
+
+    def links(self) -> dict[str, LinkInfo]:
+        return {}
+
+    def _fail(self) -> None:
+        if self.outcomes and (error := self.outcomes.pop(0)) is not None:
+            raise error
+
+
+class Founder:
+    """A founder whose reconciler is stepped by the test."""
+
+    def __init__(self, path: Path) -> None:
+        where = ("127.0.0.1", 9777)
+        init(path, "mx1.example.org", where, where, PRODUCT, cluster="mail")
+        self.directory = DataDirectory.open(path)
+        node = self.directory.read_node()
+        self.engine = Engine()
+        self.host = Access(self.engine, node["node_id"])
+        self.engine.leading, self.engine.seats = self.host.id, {self.host.id}
+        self.keystore = Keystore(self.directory, node["cluster_id"], self.host.id)
+        recorder = Recorder(EventLog(self.directory.events), node, SystemLog(None, None))
+        self.links = RecordedLinks()
+        self.reconciler = Reconciler(
+            self.host, self.directory, self.keystore, cast(Links, self.links), self.host,
+            teardown=Teardown(self.directory, self.keystore, self.host.id, recorder),
+            on_destroyed=lambda: self.end("destroyed"), on_removed=lambda: self.end("removed"), hello=ABOUT,
+        )  # fmt: skip
+        self.ended: list[str] = []
+        self.trouble: Exception | None = None
+        self.until(lambda: self.view().active is not None)
+
+    def end(self, why: str) -> None:
+        """The node is to stop; `trouble` keeps it from that once."""
+        trouble, self.trouble = self.trouble, None
+        if trouble is not None:
+            raise trouble
+        self.ended.append(why)
+
+    def view(self) -> ClusterView:
+        return self.engine.query("cluster", ClusterView.read)
+
+    def until(self, condition: Callable[[], object]) -> None:
+        """Step until it is so."""
+        for _ in range(50):
+            if condition():
+                return
+            self.reconciler.step()
+        raise AssertionError(f"not so after 50 steps: {self.reconciler.troubles()}")
+
+    def let_in(self, node: str) -> None:
+        """A host has used its invitation, and has its certificate: the next step is to find it."""
+        self.engine.propose("cluster", ["invite", "t2", b"k" * 32, node, 60, []])
+        request = make_request(new_key(), node)
+        joiner = [node, node, "192.0.2.2", 9777, PRODUCT, 1, "standalone", "t2", request_hash(request), request]
+        self.engine.propose("cluster", ["begin", "x", joiner])
+        self.until(lambda: node in self.view().live() and self.view().live()[node].pins)
+
+
+@pytest.fixture
+def founder(tmp_path: Path) -> Iterator[Founder]:
+    made = Founder(tmp_path / "mx1")
+    yield made
+    made.directory.close()
+
+
+@pytest.fixture
+def disk(monkeypatch: pytest.MonkeyPatch) -> list[Exception | None]:
+    """Outcomes of the next writes of trust.json."""
+    outcomes, write = list[Exception | None](), DataDirectory.write
+
+    def scarce(directory: DataDirectory, file: str, data: bytes) -> None:
+        if file == "certificates/trust.json" and outcomes and (error := outcomes.pop(0)) is not None:
+            raise error
+        write(directory, file, data)
+
+    monkeypatch.setattr(DataDirectory, "write", scarce)
+    return outcomes
+
+
+def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk: list[Exception | None]) -> None:
+    """A failed write must not count as done until the tables change again."""
+    founder.let_in("mx2")
+    disk.append(StorageFull("no space"))
+    with pytest.raises(StorageFull):
+        founder.reconciler.step()
+    assert founder.links.peers == set()
+    founder.reconciler.step()
+    assert founder.links.peers == {"mx2"}
+    assert set(founder.keystore.trust().peers) == {"mx2"}
+
+
+def test_links_that_could_not_be_configured_are_configured_later(founder: Founder) -> None:
+    founder.let_in("mx2")
+    founder.links.outcomes.append(Unavailable("no more threads"))
+    with pytest.raises(Unavailable):
+        founder.reconciler.step()
+    assert founder.links.peers == set()
+    founder.reconciler.step()
+    assert founder.links.peers == {"mx2"}
+
+
+@pytest.mark.parametrize("where", ["disk", "links"])
+@pytest.mark.parametrize("before", range(3), ids=["both roots", "its certificate", "its root alone"])
+def test_a_change_of_certificates_that_failed_is_repeated(
+    founder: Founder, disk: list[Exception | None], where: str, before: int
+) -> None:
+    """Otherwise the old root would stay in force until the next start, or trust.json would name a deleted one."""
+    outcomes = disk if where == "disk" else founder.links.outcomes
+    outcomes += [*[None] * before, OSError(errno.EMFILE, "Too many open files")]
+    founder.engine.propose("cluster", ["rotate", "g2", [], False])
+    founder.until(lambda: not outcomes)
+    for _ in range(20):
+        founder.reconciler.step()
+        view, kept = founder.view(), founder.keystore.trust()
+        assert (kept.presented, len(kept.trusted)) == (founder.links.generation, founder.links.trusted)
+        if view.pending is not None:
+            assert len(kept.trusted) == 2 or founder.host.id not in view.pending.trusted
+            assert kept.presented == 2 or founder.host.id not in view.pending.switched
+    assert founder.view().pending is None and founder.keystore.on_disk() == {2}
+    assert (founder.links.generation, founder.links.trusted) == (2, 1)
+
+
+@pytest.mark.parametrize("trouble", [StorageFull("no space"), Unavailable("no more threads")])
+@pytest.mark.parametrize("why", ["removed", "destroyed"])
+def test_a_stop_that_failed_is_repeated(
+    founder: Founder, why: str, trouble: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the node would go on after its removal, or after the cluster's destruction."""
+    if why == "removed":
+        monkeypatch.setattr(reconciler, "decide", lambda view, local: [StopRemoved()])
+    else:
+        founder.engine.propose("cluster", ["destroy", "e1", "mail", False, "moved", False])
+    founder.trouble = trouble
+    founder.until(lambda: founder.trouble is None)
+    assert founder.ended == []
+    founder.until(lambda: founder.ended)
+    founder.reconciler.step()
+    assert founder.ended == [why]
+
+
+def test_a_teardown_without_a_thread_is_unavailable() -> None:
+    with no_more_threads(), pytest.raises(Unavailable, match="new thread"):
+        Node._on_destroyed(Node.__new__(Node))

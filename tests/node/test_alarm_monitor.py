@@ -1,0 +1,67 @@
+"""Alarms of real nodes: status, events, notifications, the command, and names in the log."""
+
+import logging
+
+import pytest
+
+from raftcluster import limits, read_events
+from raftcluster.node.alarms import monitor
+from raftcluster.transport import sockets
+from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def events(path, code):
+    return [each["event"] for each in read_events(path) if each["fields"].get("code") == code]
+
+
+def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypatch):
+    out = tmp_path / "out"
+    out.touch()
+    with Cluster(tmp_path, 3, alarm_command=f'echo "$ALARM_SUMMARY" >>{out}') as cluster:
+        caplog.set_level(logging.INFO, "raftcluster.transport")
+        victim, other, _ = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].id)  # the announcer first
+        name, node_id, node = f"mx{victim}", cluster.nodes[victim].id, cluster.nodes[other]
+        cluster.stop(victim)
+        monkeypatch.setattr(sockets, "addresses", lambda host: [])
+
+        def notices(**which):
+            return [each.severity for each in node.notifications.list(**which) if f"member-down/{name}" in each.key]
+
+        eventually(notices, SECONDS, "a notification")
+        assert f"{name} is down" in eventually(lambda: node.status()["alarms"].get("member-down"))
+        assert f"cannot dial {name} at 127.0.0.1:" in caplog.text and f"link to {name} is down" in caplog.text
+        assert f"to {node_id}" not in caplog.text
+        eventually(lambda: node._monitor._sampler.sample().unresolved, SECONDS, "a look-up")
+        monkeypatch.undo()
+
+        cluster.start(victim)
+        eventually(lambda: notices(acknowledged=True) == ["warning", "info"] and not notices(), SECONDS, "its end")
+        eventually(lambda: "member-down" not in node.status()["alarms"])
+    lines = [line for line in out.read_text().splitlines() if f"member-down {name}" in line]
+    assert lines == [f"[test] warning: member-down {name}", f"[test] ended: member-down {name}"]
+    assert events(cluster.path(other), "member-down") == ["alarm-raised", "alarm-ended"]
+
+
+def test_a_joining_member_is_down_only_once_it_is_overdue(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
+    monkeypatch.setattr(monitor, "STEP_SECONDS", 0.02)
+    monkeypatch.setattr(monitor, "RETRY_SECONDS", (0.0, 0.0))
+    with Cluster(tmp_path, 1, alarm_command='[ "$ALARM_CODE" != member-down ]') as cluster:
+        node, path = cluster.nodes[0], cluster.path(0)
+        token, listen = str(node.members.invite("new")), ("127.0.0.1", *free_ports(1))
+        joined(tmp_path / "new", address=("127.0.0.1", cluster.ports[0]), token=token, node="new", listen=listen)
+        assert events(path, "member-down") == []
+        monkeypatch.setattr(limits, "JOINING_SECONDS", 0.0)
+        eventually(lambda: caplog.text.count("failed for member-down new: exit status 1") == 3, SECONDS, "3 attempts")
+
+        cluster.stop(0)
+        node = cluster.start(0)
+        eventually(lambda: "member-down" in node.status()["alarms"])
+        cluster.stop(0)
+        assert events(path, "member-down") == ["alarm-raised"], "a restart does not repeat it"
+        (path / monitor.FILE).write_text("{")
+        cluster.start(0)
+        assert "alarms.json is ignored" in caplog.text

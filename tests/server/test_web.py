@@ -1,0 +1,219 @@
+"""The web server of real nodes. `./run monitoring` adds a browser and Prometheus."""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+import ssl
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import trustme
+from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
+
+import raftcluster
+from raftcluster import Service, limits
+from raftcluster.cli.main import main
+from raftcluster.errors import AddressInUse, Refusal, Rejected
+from raftcluster.server.web import tokens
+from raftcluster.server.web.readiness import obstacle
+from tests.support.checkout import ROOT
+from tests.support.clusters import Cluster
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
+from tests.support.web_client import WebClient
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+PRIVATE = ("/metrics", "/overview", "/report/1d", "/report/7d")
+
+
+def founded(path: Path) -> Path:
+    raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    return path
+
+
+@pytest.fixture(scope="module")
+def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
+    path = founded(tmp_path_factory.mktemp("web"))
+    with Service(path, policy="inet:127.0.0.1:0", deadline=30, web="127.0.0.1:0", ready_seconds=60) as service:
+        yield service
+
+
+@pytest.fixture
+def web(service: Service) -> WebClient:
+    return WebClient(service.node.directory.path)
+
+
+def ask(web: WebClient, sender: str) -> str:
+    with PolicyClient(web.control.status()["policy"]["address"]) as postfix:
+        return postfix.ask(sender=sender)
+
+
+def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
+    assert [web.get("/live"), web.get("/ready")] == [(200, "live\n"), (200, "ready\n")]
+    assert web.get("/ready", method="HEAD") == (200, "")
+    assert {web.get(path)[0] for path in ("/", "/page.js", "/page.css")} == {200}
+    assert {web.get(path, token)[0] for path in PRIVATE for token in ("", "é", web.token[:-1])} == {401}
+    assert web.get("/../web/secret", web.token)[0] == 404
+    assert web.get("/overview", web.token, "POST")[0] == 405
+
+
+def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> None:
+    token = web.control.web_token(metrics=True)["token"]
+    assert [web.get(path, token)[0] for path in PRIVATE] == [200, 403, 403, 403]
+    assert web.get("/overview", token.replace("metrics", "page"))[0] == 401
+    issued, secret = web.control.web_token(lifetime=60), tokens.secret(service.node)
+    assert [tokens.scope_of(issued["token"], secret, issued["expires"] + n) for n in (-1, 0)] == ["page", None]
+    for lifetime in (0, float("nan"), float("inf"), "1h"):
+        with pytest.raises(Rejected, match="lifetime"):
+            web.control.web_token(lifetime=lifetime)
+
+
+@given(st.text() | st.text().map("page.never.".__add__))
+def test_arbitrary_text_is_no_token(text: str) -> None:
+    assert tokens.scope_of(text, bytes(32), 0) is None
+
+
+def test_the_printed_link_signs_in_until_it_is_revoked(service: Service, web: WebClient) -> None:
+    command = ["-C", str(service.node.directory.path), "web"]
+    url, token = CliRunner().invoke(main, [*command, "token"]).stdout.strip().split("#token=")
+    assert (url, web.get("/overview", token)[0]) == (web.url, 200)
+    assert CliRunner().invoke(main, [*command, "revoke"]).exit_code == 0
+    assert web.get("/overview", token)[0] == 401
+
+
+def test_metrics_count_checks(web: WebClient) -> None:
+    ask(web, "counted@example.net")
+    deferred = web.control.status()["policy"]["defer"]
+    eventually(lambda: web.metric("raftcluster_checks_total", action="defer", node="mx0") == deferred)
+    assert web.metric("raftcluster_policy_duration_seconds_count") == deferred
+    assert web.metric("raftcluster_is_leader") == 1
+    assert 88 <= web.metric("raftcluster_certificate_remaining_seconds") / 86_400 <= 90
+
+
+def test_rules_dashboard_and_manual_have_the_metrics_that_exist(web: WebClient) -> None:
+    served = set(re.findall(r"# TYPE raftcluster_(\w+)", web.get("/metrics", web.token)[1]))
+    rules, dashboard = (CliRunner().invoke(main, ["web", name]).stdout for name in ("rules", "dashboard"))
+    assert json.loads(dashboard)["panels"] and "- alert:" in rules
+    assert set(re.findall(r"raftcluster_(\w+?)(?:_bucket)?\b", rules + dashboard)) <= served
+    assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/monitoring.md").read_text()))
+
+
+def test_the_report_is_made_once_and_holds_up_nothing(service: Service, web: WebClient) -> None:
+    ask(web, "<b>bold</b>@example.net")
+    assert service.node.maillog.flush(60)
+    calls, go, make = [], threading.Event(), service.node.report_article
+
+    def held(since: float) -> str:
+        calls.append(since)
+        go.wait(120)
+        return make(since)
+
+    service.node.report_article = held
+    with ThreadPoolExecutor() as pool:
+        requests = [pool.submit(web.get, "/report/1d", web.token) for _ in range(3)]
+        eventually(lambda: calls)
+        assert ask(web, "meanwhile@example.net").upper().startswith("DEFER") and web.get("/ready")[0] == 200
+        go.set()
+    [(status, text)] = {web.get("/report/1d", web.token), *(each.result() for each in requests)}
+    assert (status, len(calls)) == (200, 1) and "&lt;b&gt;bold" in text
+
+
+def test_idle_clients_do_not_lock_out_a_probe(web: WebClient) -> None:
+    with ExitStack() as stack:
+        address = ("127.0.0.1", web.port)
+        idle = [stack.enter_context(socket.create_connection(address, 60)) for _ in range(limits.WEB_CONNECTIONS)]
+        assert web.get("/live")[0] == 200
+        assert idle[0].recv(1) == b""
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"storage": "full"}, "storage full"),
+        ({"commit_index": 10**6}, "catching up"),
+        ({"arbiters": ["mx0"]}, "an arbiter takes no checks"),
+        ({"starting": True}, "starting"),
+        ({"failure": "/private/path"}, "the node has failed"),
+    ],
+)
+def test_reasons_not_to_be_ready(service: Service, change: dict[str, object], reason: str) -> None:
+    assert obstacle(service.node.status() | change) == reason
+
+
+def test_a_cluster_from_one_node(tmp_path: Path, service: Service) -> None:
+    def with_certificate_of(path: Path) -> WebClient:
+        folder = max((path / "certificates").glob("[0-9]*"), key=lambda each: int(each.name))
+        client = WebClient(cluster.path(0))
+        client.context.load_cert_chain(folder / "node.pem", folder / "node.key")
+        return client
+
+    def states() -> list[str]:
+        return [each["state"] for each in web.overview()["members"]]
+
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.stop(0)
+        with Service(cluster.path(0), policy=None, web="127.0.0.1:0", ready_seconds=60) as first:
+            web, other = WebClient(cluster.path(0)), cluster.nodes[1]
+            other.greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org", deadline=30)
+            [row] = eventually(lambda: web.overview()["waiting"])
+            assert (row["sender"], row["reason"], row["node"]) == ("a@example.net", "new", "mx1")
+            assert [with_certificate_of(cluster.path(n)).get("/metrics")[0] for n in (0, 1)] == [200, 200]
+            with pytest.raises(OSError):
+                with_certificate_of(service.node.directory.path).get("/metrics")
+            first.node.greylist.configure({"privacy": True}, deadline=30)
+            assert first.node.overview()["waiting"] is None
+
+            other.mesh.describe({"streams": []})
+            for node, peer in ((other, first.node), (first.node, other)):
+                node.mesh.relink([peer.id])
+            eventually(lambda: states() == ["up", "older"])
+            cluster.stop(1)
+            eventually(lambda: web.get("/ready") == (503, "not ready: no leader\n"))
+            eventually(lambda: states() == ["up", "unlinked"])
+            eventually(lambda: WebClient(cluster.path(0)).metric("raftcluster_spare_voters") == -1)
+            assert web.get("/live")[0] == 200
+
+
+def test_an_own_certificate_is_taken_up_and_a_bad_one_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    authority = trustme.CA()
+    own = authority.issue_cert("127.0.0.1")
+    with Service(founded(tmp_path), policy=None, web="127.0.0.1:0", ready_seconds=60):
+        web = WebClient(tmp_path)
+        before = web.control.status()["web"]
+        own.cert_chain_pems[0].write_to_path(tmp_path / "web/certificate.pem")
+        eventually(lambda: "cannot be used" in caplog.text)
+        assert web.get("/live")[0] == 200
+        own.private_key_pem.write_to_path(tmp_path / "web/key.pem")
+        eventually(lambda: web.control.status()["web"] != before)
+        web.context = ssl.create_default_context(cadata=authority.cert_pem.bytes().decode())
+        assert web.get("/live")[0] == 200
+    (tmp_path / "web/key.pem").write_text("damaged")
+    with pytest.raises(Refusal, match="remove both files"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
+        pass
+
+
+def test_it_is_off_and_needs_no_extra_unless_wanted(
+    tmp_path: Path, web: WebClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        pytest.raises(AddressInUse, match="--web"),
+        Service(founded(tmp_path), policy=None, web=("127.0.0.1", web.port)),
+    ):
+        pass
+    monkeypatch.delitem(sys.modules, "raftcluster.server.web.server")
+    monkeypatch.setitem(sys.modules, "tornado.httpserver", None)
+    with pytest.raises(Refusal, match=r"\[web\]"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
+        pass
+    with Service(tmp_path, policy=None, ready_seconds=60):
+        assert "serve --web" in CliRunner().invoke(main, ["-C", str(tmp_path), "web", "token"]).stderr
+    assert not (tmp_path / "web").exists()

@@ -1,0 +1,31 @@
+"""Bloom filters: no false negatives, few false positives."""
+
+from __future__ import annotations
+
+import random
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftcluster.storage.bloom import BloomFilter
+from tests.support.helpers import SEED
+
+KEYS = 10_000
+
+
+@given(keys=st.lists(st.binary(max_size=20)), room=st.integers(1, 100), bits=st.integers(1, 40))
+def test_there_are_no_false_negatives(keys: list[bytes], room: int, bits: int) -> None:
+    found = BloomFilter(room, bits)
+    found.add(keys)
+    assert all(found.may_have(key) for key in keys)
+    left = found.left
+    assert room - len(keys) <= left <= room - bool(keys)
+    found.add(keys)
+    assert found.left == left, "a changed row takes no more room"
+
+
+def test_there_are_few_false_positives() -> None:
+    chance = random.Random(SEED)
+    found = BloomFilter(KEYS, 16)
+    found.add(chance.randbytes(16) for _ in range(KEYS))
+    assert sum(found.may_have(chance.randbytes(16)) for _ in range(KEYS)) < KEYS / 100

@@ -1,0 +1,432 @@
+"""Bursts of changes go through sorted runs into their table. The bounds are small, so that it happens often."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import lmdb
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftcluster import limits
+from raftcluster.errors import StorageFailed
+from raftcluster.storage import runs, tables
+from raftcluster.storage.ports import Unit
+from raftcluster.storage.tables import LmdbTableStore
+from tests.support.helpers import SEED, eventually
+
+SMALL = runs.RunBounds(burst_keys=50, burst_share=2, run_keys=200, runs=3, slice_keys=64)
+ROWS = st.dictionaries(st.binary(min_size=1, max_size=2), st.none() | st.binary(max_size=2), max_size=30)
+
+
+@given(layers=st.lists(ROWS, min_size=1, max_size=5), plain=st.booleans(), page=st.integers(1, 8))
+def test_merging_yields_the_newest_version_of_every_key_in_order(
+    layers: list[dict[bytes, bytes | None]], plain: bool, page: int
+) -> None:
+    if plain:
+        layers[0] = {key: value or b"" for key, value in layers[0].items()}
+    wanted: dict[bytes, bytes | None] = {}
+    sources: list[Iterator[tuple[bytes, bytes]]] = []
+    for at, layer in enumerate(layers):
+        wanted.update(layer)
+        bare = plain and not at
+        sources.append(iter(sorted((k, v or b"") for k, v in layer.items()) if bare else runs.run_rows(layer)))
+    pages = list(runs.merged(sources, [1 + page * at % 8 for at in range(len(sources))], plain=plain))
+    assert [row for rows in pages for row in rows] == sorted(wanted.items(), key=lambda row: row[0])
+
+
+@given(
+    st.dictionaries(
+        st.sampled_from(["a.one", "b.two"]),
+        st.lists(st.lists(st.integers(0, 99), min_size=1, max_size=3, unique=True), min_size=1, max_size=2),
+    )
+)
+def test_generations_survive_encoding(numbers: dict[str, list[list[int]]]) -> None:
+    generations = {
+        table: tuple(
+            runs.RunGeneration(at + 1, tuple(f"{table}@{run}" for run in each), full=at < len(found) - 1)
+            for at, each in enumerate(found)
+        )
+        for table, found in numbers.items()
+    }
+    assert runs.decode(runs.encode(generations)) == generations
+
+
+class Written:
+    """A store with a table of 1,000 rows, and a model of its content."""
+
+    def __init__(self, path: Path, seed: int, bounds: runs.RunBounds = SMALL) -> None:
+        print(f"seed {seed}")
+        self.chance = random.Random(seed)
+        self.store = LmdbTableStore(path, bounds=bounds)
+        self.rows: dict[bytes, bytes] = {}
+        self.index = 0
+        self.burst(1000)
+        assert self.runs == set(), "an empty table is filled without a detour"
+
+    def burst(self, keys: int, *, wait: bool = True) -> None:
+        """One unit of new, changed and removed rows."""
+        self.index += 1
+        changes: dict[bytes, bytes | None] = {self.chance.randbytes(8): b"%d" % self.index for _ in range(keys)}
+        for key in self.chance.sample(sorted(self.rows), min(len(self.rows), keys // 4)):
+            changes[key] = None if self.chance.random() < 0.5 else b"again %d" % self.index
+        for key, value in changes.items():
+            if value is None:
+                del self.rows[key]
+            else:
+                self.rows[key] = value
+        answers: list[bool] = []
+        self.store.checkpoint(Unit(self.index, {"a.one": changes}, b"anchor"), answers.append)
+        if wait:
+            eventually(lambda: answers == [True], what="the unit")
+            self.store.refresh()
+
+    @property
+    def runs(self) -> set[str]:
+        """The runs that there are."""
+        return {run for found in self.store._state.generations.values() for each in found for run in each.runs}
+
+    def lengths(self) -> list[int]:
+        """The rows of each run."""
+        with self.store._env.reading() as transaction:
+            state = self.store._state
+            return [transaction.stat(state.handles[run])["entries"] for run in sorted(self.runs)]
+
+    def check(self) -> None:
+        """By all ways to read."""
+        store = self.store
+        wanted = sorted(self.rows.items())
+        assert store.scan("a.one", limit=10**6) == wanted
+        some = self.chance.sample(wanted, 100)
+        assert [store.get("a.one", key) for key, _ in some] == [value for _, value in some]
+        assert store.get("a.one", b"absent") is None
+        start, stop = sorted(key for key, _ in some[:2])
+        assert store.scan("a.one", limit=4_000) == wanted[:4_000], "a row at a time"
+        assert store.scan("a.one", start, stop, 20) == [row for row in wanted if start <= row[0] < stop][:20]
+        assert store.scan("a.one", start + b"\0", None, 7) == [row for row in wanted if row[0] > start][:7]
+        snapshot = store.snapshot()
+        assert snapshot is not None
+        with closing(snapshot.chunks) as chunks:
+            assert [row for _, rows in chunks for row in rows] == wanted
+        if "a.one" in snapshot.counts:
+            assert snapshot.counts["a.one"] == len(wanted)
+
+
+def come_to_rest(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait until all runs are swept."""
+    with monkeypatch.context() as patch:
+        patch.setattr(tables, "QUIET_SECONDS", 0.0)
+        patch.setattr(tables, "REST_SECONDS", 0.001)
+        eventually(lambda: not written.runs, what="the table at rest")
+
+
+@pytest.fixture
+def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Written]:
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))  # runs stay, however long a test takes
+    found = Written(tmp_path, SEED)
+    yield found
+    found.store.close()
+
+
+def test_all_readers_see_rows_in_runs(written: Written) -> None:
+    seen: set[int] = set()
+    for _ in range(40):
+        written.burst(150)
+        seen.add(len(written.runs))
+        written.check()
+    assert max(seen) >= SMALL.runs and len(seen) > 2, "runs came and went"
+
+
+def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(written: Written) -> None:
+    """A sweep that counts planned instead of moved keys falls behind, and the next generation's last run grows without bound."""
+    longest = 0
+    for _ in range(6):
+        for keys in (900, 120, 120, 120):
+            written.burst(keys)
+            longest = max([longest, *written.lengths()])
+    assert longest <= SMALL.run_keys + 900 * 5 // 4, "a run that was full took more"
+
+
+def test_a_few_changes_begin_no_run_but_are_added_to_one(written: Written) -> None:
+    written.burst(10)
+    assert written.runs == set()
+    written.burst(200)
+    written.burst(4)
+    assert written.runs
+    written.check()
+
+
+def test_closing_sweeps_all_runs(written: Written, tmp_path: Path) -> None:
+    for _ in range(5):
+        written.burst(150)
+    written.store.close()
+    with lmdb.open(str(tmp_path), max_dbs=600, readonly=True) as env, env.begin(env.open_db(b"a.one")) as transaction:
+        assert list(transaction.cursor()) == sorted(written.rows.items())
+
+
+def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stored generations have more runs than the new bounds allow, and so more names are taken."""
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    store = LmdbTableStore(
+        tmp_path / "old", bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=9, slice_keys=1)
+    )
+    rows: dict[bytes, bytes | None] = {}
+    answers: list[bool] = []
+    for index in range(1, 10):
+        rows[b"%d" % index] = b"v"
+        store.checkpoint(Unit(index, {"a.one": {b"%d" % index: b"v"}}, b"anchor"), answers.append)
+        eventually(lambda index=index: len(answers) == index, what="the unit")  # type: ignore[misc]
+    shutil.copytree(tmp_path / "old", tmp_path / "new")  # as after a crash
+    store.close()
+    store = LmdbTableStore(
+        tmp_path / "new", bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=1, slice_keys=1)
+    )
+    assert len(store._state.generations["a.one"][0].runs) > 2
+    for index in range(10, 20):
+        rows[b"%d" % index] = b"v"
+        store.checkpoint(Unit(index, {"a.one": {b"%d" % index: b"v"}}, b"anchor"), answers.append)
+        eventually(lambda index=index: len(answers) == index, what="the unit")  # type: ignore[misc]
+    store.refresh()
+    assert dict(store.scan("a.one")) == rows and store.health == "ok"
+    store.close()
+
+
+def test_generations_grow_with_their_table() -> None:
+    bounds = runs.RunBounds(runs=3, most_runs=8, rows_a_run=1000)
+    assert [bounds.full_runs(rows) for rows in (0, 3_999, 4_000, 8_999, 10**9)] == [3, 3, 4, 8, 8]
+    assert [runs.DEFAULT.full_run(rows) for rows in (0, 10**6, 1_920_000, 10**9)] == [6_144, 6_144, 10_000, 18_432]
+    assert runs.DEFAULT.most_runs < 256, "an ordinal is a byte"
+
+
+def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
+    written = Written(tmp_path, SEED, bounds)
+    most = 0
+    with closing(written.store):
+        for _ in range(20):
+            written.burst(200)
+            most = max(most, *(len(each.runs) for each in written.store._state.generations["a.one"]))
+            written.check()
+    assert most == 4
+
+
+def test_a_full_filter_is_replaced(written: Written) -> None:
+    seen = []
+    for _ in range(60):
+        written.burst(150)
+        found = written.store.filter("a.one")
+        assert all(map(found.may_have, written.rows))
+        if found not in seen:
+            seen.append(found)
+    written.check()
+    assert len(seen) > 1 and all(each.left > -SMALL.run_keys * SMALL.runs for each in seen)
+
+
+def test_a_filter_that_few_changes_have_filled_is_dropped(written: Written) -> None:
+    written.store.filter("a.one").left = 15
+    written.burst(10)
+    assert all(map(written.store.filter("a.one").may_have, written.rows))
+    written.burst(30)
+    assert written.store.filter("a.one") is None
+    written.check()
+
+
+@pytest.mark.parametrize("point", ["tables.commit.after", "snapshot.install.after"])
+def test_a_view_finds_new_keys_before_their_state_is_published(
+    written: Written, monkeypatch: pytest.MonkeyPatch, point: str
+) -> None:
+    store, seen, answers = written.store, [], []
+    rows = {b"new %02d" % number: b"v" for number in range(20)}
+
+    def read(reached: str) -> None:
+        if reached == point:
+            store.refresh()
+            seen.append({key: store.get("a.one", key) for key in rows})
+
+    store.filter("a.one").left = 0
+    monkeypatch.setattr(tables.failpoints, "reach", read)
+    if point == "tables.commit.after":
+        store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
+    else:
+        store.install(2, b"anchor", [("a.one", list(rows.items()))], answers.append)
+    assert eventually(lambda: answers) == [True] and seen == [rows]
+
+
+def test_runs_survive_a_killed_process(written: Written, tmp_path: Path) -> None:
+    for _ in range(3):
+        written.burst(150)
+    assert written.runs
+    shutil.copytree(tmp_path, tmp_path.with_name("killed"))
+    first, written.store = written.store, LmdbTableStore(tmp_path.with_name("killed"), bounds=SMALL)
+    first.close()
+    written.check()
+    written.burst(1)
+    written.check()
+
+
+def test_closing_stops_sweeping_after_its_time_limit(
+    written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tables, "CLOSE_SECONDS", 0.0)
+    for _ in range(3):
+        written.burst(150)
+    written.store.close()
+    written.store = LmdbTableStore(tmp_path, bounds=SMALL)
+    assert written.runs
+    written.check()
+
+
+def test_emptied_runs_are_used_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A table's own emptied runs must not count as databases of other tables."""
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(limits, "TABLES", 2 * (len(("checkpoint", "a.one")) + 2 * SMALL.runs))
+    written = Written(tmp_path, SEED)
+    with closing(written.store):
+        for _ in range(3):
+            for _ in range(4):
+                written.burst(150)
+            assert written.runs
+            come_to_rest(written, monkeypatch)
+            written.store.refresh()
+            written.check()
+
+
+def test_the_runs_of_many_tables_leave_databases_for_other_tables(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The limit on LMDB databases holds for the runs of all tables together."""
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(limits, "TABLES", 32)
+    names = [f"a.t{number}" for number in range(8)]
+    bounds = runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=2, most_runs=5, rows_a_run=5, slice_keys=1)
+    with closing(LmdbTableStore(tmp_path, bounds=bounds)) as store:
+        answers: list[bool] = []
+        for index in range(1, 30):
+            changes = {name: {b"%d" % index: b"v"} for name in names}
+            store.checkpoint(Unit(index, changes, b"anchor"), answers.append)
+            eventually(lambda index=index: len(answers) == index or store.health != "ok", what="the unit")  # type: ignore[misc]
+            assert store.health == "ok"
+        assert len({run.partition("@")[0] for run in store._state.handles if "@" in run}) > 1
+        store.checkpoint(Unit(30, {f"b.t{number}": {b"k": b"v"} for number in range(7)}, b"anchor"), answers.append)
+        eventually(lambda: len(answers) == 30, what="tables of others")
+
+
+def test_an_idle_store_sweeps_its_runs(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+    for _ in range(5):
+        written.burst(150)
+        written.check()
+    eventually(lambda: not written.runs, what="the table at rest")
+    written.check()
+    written.store.refresh()
+    written.check()
+
+
+def test_runs_are_swept_while_a_few_changes_keep_coming(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A few changes are no burst, although they go into the run."""
+    monkeypatch.setattr(tables, "QUIET_SECONDS", 0.2)
+    monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+    written.burst(200)
+
+    def moved() -> bool:
+        written.burst(4)
+        return not written.runs
+
+    eventually(moved, what="the table at rest")
+    written.check()
+
+
+def test_a_view_is_stable_while_its_runs_are_swept_and_used_again(written: Written) -> None:
+    written.burst(150)
+    assert written.runs
+    before, keys = sorted(written.rows.items()), sorted(written.rows)
+    snapshot = written.store.snapshot()
+    for _ in range(30):
+        written.burst(150, wait=False)
+    eventually(lambda: written.store._queue.empty(), what="all units")
+    assert written.store.scan("a.one", limit=10**6) == before
+    assert [written.store.get("a.one", key) for key in keys] == [value for _, value in before]
+    assert snapshot is not None and [row for _, rows in snapshot.chunks for row in rows] == before
+    written.burst(1)
+    written.check()
+
+
+def test_a_view_never_mixes_two_units(written: Written) -> None:
+    """Every unit writes its index at one key, so a snapshot of index n has n there."""
+    over = threading.Event()
+    wrong: list[object] = []
+    taken = 0
+
+    def look() -> None:
+        nonlocal taken
+        while not over.is_set():
+            snapshot = written.store.snapshot()
+            assert snapshot is not None
+            with closing(snapshot.chunks) as chunks:
+                rows = dict(row for _, rows in chunks for row in rows)
+            if rows.get(b"!") not in (None, b"%d" % snapshot.index):
+                wrong.append((snapshot.index, rows.get(b"!")))
+            taken += 1
+
+    looker = threading.Thread(target=look)
+    looker.start()
+    try:
+        for _ in range(60):
+            index = written.index + 1
+            answers: list[bool] = []
+            changes: dict[bytes, bytes | None] = {written.chance.randbytes(8): b"" for _ in range(120)}
+            changes[b"!"] = b"%d" % index
+            written.index = index
+            written.rows.update((key, value) for key, value in changes.items() if value is not None)
+            written.store.checkpoint(Unit(index, {"a.one": changes}, b"anchor"), answers.append)
+            eventually(lambda answers=answers: answers == [True], what="the unit")  # type: ignore[misc]
+            written.store.refresh()
+            assert written.store.get("a.one", b"!") == b"%d" % index
+        eventually(lambda: taken > 2, what="snapshots")
+    finally:
+        over.set()
+        looker.join()
+    assert wrong == []
+    written.check()
+
+
+def test_a_view_never_uses_the_filters_of_earlier_runs_with_the_same_names(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Runs are swept and created again between reading the published state and beginning the transaction."""
+    written.burst(150)
+    before, read = written.store._state, written.store._env.read
+
+    def late() -> object:
+        monkeypatch.setattr(written.store._env, "read", read)
+        come_to_rest(written, monkeypatch)
+        written.burst(150, wait=False)
+        eventually(lambda: written.runs, what="the burst")
+        return read()
+
+    monkeypatch.setattr(written.store._env, "read", late)
+    written.store.refresh()
+    assert written.store._state.row == before.row and written.store._state.generations is not before.generations
+    written.check()
+
+
+@pytest.mark.parametrize(
+    "row",
+    [b"\xc1", b"\x01", b"\x81\xa5a.one\x91\x92\x01\x91\x07", b"\x81\xa5a.one\x05"],
+    ids="no-msgpack number run type".split(),
+)
+def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: bytes) -> None:
+    Written(tmp_path, 7).store.close()
+    with lmdb.open(str(tmp_path), max_dbs=600) as env, env.begin(write=True) as transaction:
+        transaction.put(b"runs", row, db=env.open_db(b"checkpoint", txn=transaction))
+    with pytest.raises(StorageFailed, match="runs"):
+        LmdbTableStore(tmp_path)

@@ -1,0 +1,108 @@
+"""The workloads that bring a node to each failpoint, where it dies.
+
+Each takes (cluster, victim, failpoint, count) while all write, and returns when the victim has died; the result is who
+still owes an answer to a command, if anybody does.
+"""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+from subprocess import TimeoutExpired
+
+from raftcluster import limits
+from tests.support.crashes.cluster import ANSWER_SECONDS, Cluster
+from tests.support.helpers import eventually
+
+
+def dies(cluster: Cluster, victim: int) -> None:
+    assert cluster.bury(victim) == -signal.SIGKILL, cluster.log(victim).read_text()[-4000:]
+
+
+def other(cluster: Cluster, victim: int) -> int:
+    """Another one that runs."""
+    return next(number for number in sorted(cluster.nodes) if number != victim)
+
+
+def write(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """Nothing but writing."""
+    cluster.arm(victim, failpoint, count)
+    dies(cluster, victim)
+    return None
+
+
+def campaign(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """Leadership is handed to the victim."""
+    asked = other(cluster, victim)
+    cluster.insist(asked, "transfer", cluster.ids[asked])
+    process = cluster.nodes[victim].process
+    cluster.arm(victim, failpoint, count)
+
+    def campaigned() -> bool:
+        cluster.ask(asked, "begin_transfer", cluster.ids[victim])
+        with suppress(TimeoutExpired):
+            process.wait(limits.ELECTION_MAX_SECONDS)  # The leader gives a transfer up after that.
+        return process.poll() is not None
+
+    eventually(campaigned, ANSWER_SECONDS, "the victim campaigns")
+    dies(cluster, victim)
+    return None
+
+
+def vote(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """Leadership goes to and fro between the others, who are a majority without the victim, until it has voted for one: to
+    a candidate that has less in its log than the victim, because all write, it owes no vote."""
+    process = cluster.nodes[victim].process
+    one, another = (number for number in cluster.nodes if number != victim)
+    cluster.arm(victim, failpoint, count)
+
+    def voted() -> bool:
+        for leader, candidate in ((one, another), (another, one)):
+            cluster.insist(leader, "transfer", cluster.ids[candidate])
+        return process.poll() is not None
+
+    eventually(voted, ANSWER_SECONDS, "the victim votes")
+    dies(cluster, victim)
+    return None
+
+
+def fall_behind(cluster: Cluster, node: int) -> None:
+    """It is away until no other node has the entries that it lacks."""
+    cluster.crash([node])
+    leader = cluster.leader()
+    held = cluster.ask(leader, "status")["last_index"]
+
+    def forgotten() -> bool:
+        states = [cluster.ask(number, "status") for number in cluster.nodes]
+        return all(each["last_index"] - each["log_entries"] > held for each in states)
+
+    eventually(forgotten, ANSWER_SECONDS, "the log is cut")
+
+
+def receive(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """The victim gets a snapshot."""
+    fall_behind(cluster, victim)
+    cluster.launch(victim, f"{failpoint}:{count}")
+    dies(cluster, victim)
+    return None
+
+
+def send(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """Another node gets a snapshot from the victim."""
+    behind = other(cluster, victim)
+    fall_behind(cluster, behind)
+    cluster.arm(victim, failpoint, count)
+    cluster.launch(behind)
+    dies(cluster, victim)
+    assert cluster.hear(behind) == "open"
+    cluster.know(behind)
+    return None
+
+
+def rotate(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+    """A new certificate hierarchy."""
+    asked = other(cluster, victim)
+    cluster.arm(victim, failpoint, count)
+    cluster.tell(asked, "rotate")
+    dies(cluster, victim)
+    return asked

@@ -1,0 +1,54 @@
+"""A client of a node's web server that verifies its certificate, and nodes that serve it."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from contextlib import closing
+from http.client import HTTPSConnection
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftcluster.server.client import Client
+from tests.support.helpers import free_ports
+from tests.support.served import Patient
+
+
+class WebClient:
+    def __init__(self, directory: Path) -> None:
+        self.control = Client(directory / "control.sock", timeout=60)
+        self.url = self.control.status()["web"]["url"]
+        self.port = urlsplit(self.url).port
+        self.token = self.control.web_token()["token"]
+        self.context = ssl.create_default_context(cafile=directory / "web/certificate.pem")
+
+    def connect(self) -> HTTPSConnection:
+        return HTTPSConnection("127.0.0.1", self.port, context=self.context, timeout=120)
+
+    def get(self, path: str, token: str = "", method: str = "GET") -> tuple[int, str]:
+        with closing(self.connect()) as connection:
+            connection.request(method, path, headers={"Authorization": f"Bearer {token}"} if token else {})
+            answer = connection.getresponse()
+            return answer.status, answer.read().decode()
+
+    def overview(self) -> Any:
+        return json.loads(self.get("/overview", self.token)[1])
+
+    def metric(self, name: str, **labels: str) -> float:
+        """The sum of the series with these labels."""
+        families = text_string_to_metric_families(self.get("/metrics", self.token)[1])
+        samples = [sample for family in families for sample in family.samples if sample.name == name]
+        return sum(each.value for each in samples if labels.items() <= each.labels.items())
+
+
+class WebServed(Patient):
+    """Keeps its web port when it is restarted."""
+
+    web_port = 0
+
+    def command(self) -> list[str]:
+        self.web_port = self.web_port or free_ports(1)[0]
+        return [*super().command(), "--web", f"127.0.0.1:{self.web_port}"]
