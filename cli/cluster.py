@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import platform
 import sys
-from collections.abc import Mapping
 from dataclasses import asdict
 from functools import wraps
 from typing import Any
@@ -28,8 +27,7 @@ from raftcluster.cli.common import (
     until_interrupted,
 )
 from raftcluster.cli.status_screen import watch_screen
-
-_MEMBER = ("name", "role", "linked", "trails_by", "generation", "round_trip", "address", "product")
+from raftcluster.status import MemberRow, NodeStatus
 
 realm_option = click.option(
     "--realm",
@@ -174,7 +172,7 @@ def transfer(obj: Context, node: str | None, reason: str) -> None:
     output.result({"leader": leader, "name": name}, f"{name} is the leader")
 
 
-def _alarm_texts(status: Mapping[str, Any]) -> dict[str, str]:
+def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     """The alarms of all members, and those of this node that are too new to be among them."""
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}
@@ -182,14 +180,27 @@ def _alarm_texts(status: Mapping[str, Any]) -> dict[str, str]:
     return {each.title: str(each) for each in alarms} | new
 
 
-def _show_status(status: Mapping[str, Any]) -> None:
+def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:
+    return {
+        "name": row["name"],
+        "role": f"{row['role']} (arbiter)" if is_arbiter else row["role"],
+        "linked": row["linked"],
+        "trails_by": row["trails_by"],
+        "generation": row["generation"],
+        "round_trip": None if row["round_trip"] is None else f"{row['round_trip'] * 1000:.1f} ms",
+        "address": row["address"],
+        "product": row["product"],
+    }
+
+
+def _show_status(status: NodeStatus) -> None:
     """Print names instead of ids, and omit what only a bug report needs."""
-    names = {row["id"]: row["name"] for row in status["members"]}
+    leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     facts = {
         "node": f"{status['name']} ({status['id']})",
         "cluster": status["cluster_id"],
         "role": status["role"],
-        "leader": names.get(status["leader"], status["leader"]) or "none: no quorum, or an election is under way",
+        "leader": leader or "none: no quorum, or an election is under way",
         "term": status["term"],
         "applied": f"{status['applied_index']} of {status['commit_index']} committed",
         "cluster_time_ms": status["cluster_time_ms"],
@@ -197,16 +208,12 @@ def _show_status(status: Mapping[str, Any]) -> None:
         "warnings": "; ".join(status.get("warnings", ())),
         "failure": status["failure"],
     }
-    rows = [{column: row[column] for column in _MEMBER} for row in status["members"]]
-    for row in rows:
-        if row["name"] in status.get("arbiters", ()):
-            row["role"] += " (arbiter)"
-        row["round_trip"] = None if row["round_trip"] is None else f"{row['round_trip'] * 1000:.1f} ms"
     mail_log = dict(status.get("maillog", {}))
     blocks = {
-        "members": rows,
+        "members": [_member_cells(row, row["name"] in status.get("arbiters", ())) for row in status["members"]],
         "alarms": _alarm_texts(status),
-        **{name: status.get(name) for name in ("firewall", "policy")},
+        "firewall": status.get("firewall"),
+        "policy": status.get("policy"),
         "export": mail_log.pop("export", None),
         "mail log": mail_log,
     }

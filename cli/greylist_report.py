@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -59,7 +57,7 @@ def report(
         ctx.exit(raftcluster.Unavailable.exit_code)
 
 
-def _print(found: Mapping[str, Any]) -> None:
+def _print(found: raftcluster.GreylistReport) -> None:
     words = raftcluster.report_tables(found)
     click.echo("\n".join([f"Greylisting from {words.period}", "", *words.summary]))
     for table in words.tables:

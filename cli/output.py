@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
+T = TypeVar("T")
 Cell = object
 JSON = "raftcluster.json"
 """The key in click's `meta` that says whether --json was given."""
@@ -22,7 +23,7 @@ def is_json() -> bool:
     return bool(click.get_current_context().meta.get(JSON))
 
 
-def result(value: Any, show: str | Callable[[Any], None]) -> None:
+def result(value: T, show: str | Callable[[T], None]) -> None:
     """Print the result of a command: `value` as JSON with --json, otherwise the text `show`, or what `show(value)` prints."""
     if is_json():
         as_json(value)

@@ -6,8 +6,6 @@ import shutil
 import signal
 import textwrap
 import time
-from collections.abc import Mapping
-from typing import Any
 
 import click
 
@@ -15,6 +13,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.errors import RaftclusterError
 from raftcluster.server.client import Client
+from raftcluster.status import NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
 _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
@@ -44,7 +43,7 @@ def watch_screen(control: str) -> None:
         click.echo(_LEAVE, nl=False)
 
 
-def status_lines(status: Mapping[str, Any], before: Mapping[str, Any], seconds: float) -> list[str]:
+def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
     """The screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]
@@ -56,7 +55,8 @@ def status_lines(status: Mapping[str, Any], before: Mapping[str, Any], seconds: 
     width = max(len(name) for name, *_ in table)
     lines += ["", *(f"{name:<{width}}  {role:<7}  {link:<9}  {lag}" for name, role, link, lag in table), ""]
     if (policy := status.get("policy")) and seconds:
-        rates = [max(0, policy.get(key, 0) - before["policy"].get(key, 0)) / seconds for key in ("requests", "defer")]
+        earlier = before.get("policy", {})
+        rates = [max(0, policy.get(key, 0) - earlier.get(key, 0)) / seconds for key in ("requests", "defer")]
         lines.append("Postfix       {:.0f} requests, {:.0f} deferrals a second".format(*rates))
     return [
         *lines,

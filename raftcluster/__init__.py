@@ -40,6 +40,7 @@ from raftcluster.errors import (
 from raftcluster.host import Consistency, Host
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.migration import Migration
+from raftcluster.status import ClusterOverview, NodeStatus
 
 if TYPE_CHECKING:
     from raftcluster.apis.config.api import Config
@@ -95,6 +96,7 @@ if TYPE_CHECKING:
     from raftcluster.records.report.figures import greylist_report
     from raftcluster.records.report.page import report_html
     from raftcluster.records.report.postgreyreport import postgreyreport_lines
+    from raftcluster.records.report.rows import GreylistReport
     from raftcluster.records.report.tables import report_tables
     from raftcluster.request_ids import once
     from raftcluster.server.call_server import WorkerServer
@@ -113,6 +115,7 @@ __all__ = [
     "Candidate",
     "Checked",
     "ChecksFailed",
+    "ClusterOverview",
     "Config",
     "Consistency",
     "Damaged",
@@ -120,6 +123,7 @@ __all__ = [
     "Envelope",
     "Excluded",
     "Greylist",
+    "GreylistReport",
     "Host",
     "HostKey",
     "Lease",
@@ -133,6 +137,7 @@ __all__ = [
     "MixedRealms",
     "Node",
     "NodeHealth",
+    "NodeStatus",
     "NotRunning",
     "Notification",
     "Notifications",
@@ -237,6 +242,7 @@ _HOMES: Final = {
     "raftcluster.records.report.figures": "greylist_report",
     "raftcluster.records.report.page": "report_html",
     "raftcluster.records.report.postgreyreport": "postgreyreport_lines",
+    "raftcluster.records.report.rows": "GreylistReport",
     "raftcluster.records.report.tables": "report_tables",
     "raftcluster.request_ids": "once",
     "raftcluster.server.service": "Service",

@@ -12,9 +12,9 @@ import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from typing import TypedDict
 
 from raftcluster import limits
-from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.greylist.addresses import plain_address
 from raftcluster.greylist.verdict import Verdict
@@ -22,6 +22,17 @@ from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, normal_recipient, normal_sender
 from raftcluster.native import FieldsInC, in_c
 from raftcluster.records.maillog.entry import cut
+from raftcluster.status import Deferral, Rates, WaitingRow
+
+
+class LatestChecks(TypedDict):
+    """The checks that a node remembers."""
+
+    deferrals: list[Deferral]
+    passes: list[tuple[int, float]]
+    """(envelope, age)"""
+    horizon: float
+    """The age beyond which passes are forgotten."""
 
 
 class Activity(FieldsInC["Activity"]):
@@ -56,7 +67,7 @@ class Activity(FieldsInC["Activity"]):
         with self._lock:
             return dict(self._counts)
 
-    def rates(self) -> dict[str, list[int]]:
+    def rates(self) -> Rates:
         """The `checks` and `deferrals` in each of the last complete seconds, oldest first."""
         with self._lock:
             first, seconds = int(self._clock()) - limits.ACTIVITY_SECONDS, list(self._seconds)
@@ -66,7 +77,7 @@ class Activity(FieldsInC["Activity"]):
                 checks[second - first], deferrals[second - first] = checked, deferred
         return {"checks": checks, "deferrals": deferrals}
 
-    def latest(self) -> dict[str, Value]:
+    def latest(self) -> LatestChecks:
         """The latest `deferrals` and `passes`, for `waiting_senders`."""
         with self._lock:
             now, deferrals, passes = self._clock(), list(self._deferrals), list(self._passes)
@@ -84,21 +95,24 @@ class Activity(FieldsInC["Activity"]):
                 }
                 for at, mail, verdict in deferrals
             ],
-            "passes": [[_envelope(mail.sender, mail.recipient), now - at] for at, mail in passes],
+            "passes": [(_envelope(mail.sender, mail.recipient), now - at) for at, mail in passes],
             "horizon": now - passes[0][0] if len(passes) == self._passes.maxlen else limits.ACTIVITY_WAIT_SECONDS,
         }
 
 
-def waiting_senders(latest: Mapping[str, Value]) -> list[dict[str, Value]]:
+def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
     """The deferrals after which no member has passed the mail, newest first. `latest` is `Activity.latest` by the member's name.
 
     A deferral that is older than a member's memory of passes is left out: it may have passed there.
     """
     horizon = min([limits.ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values())])
-    attempts: list[Value] = [(age, envelope, {}) for each in latest.values() for envelope, age in each["passes"]]
+    attempts: list[tuple[float, int, WaitingRow | None]] = []
+    for each in latest.values():
+        attempts.extend((age, envelope, None) for envelope, age in each["passes"])
     for name, each in latest.items():
-        attempts += [(row["age"], row["envelope"], {**row, "node": name}) for row in each["deferrals"]]
-    newest: dict[int, dict[str, Value]] = {}
+        for row in each["deferrals"]:
+            attempts.append((row["age"], row["envelope"], {**row, "node": name}))
+    newest: dict[int, WaitingRow | None] = {}
     for age, envelope, deferral in sorted(attempts, key=lambda attempt: attempt[0]):
         if age <= horizon:
             newest.setdefault(envelope, deferral)

@@ -58,7 +58,7 @@ from raftcluster.membership.features import ASSUMED, check_understood, checked
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
-from raftcluster.membership.records import Member, product_name
+from raftcluster.membership.records import product_name
 from raftcluster.membership.recovery_statement import RecoveryInquiry, public_statement
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.membership.tombstone import Archive
@@ -75,7 +75,7 @@ from raftcluster.node.lab import set_lab
 from raftcluster.node.mail_logs import MailLogs
 from raftcluster.node.overview import Overview
 from raftcluster.node.report_process import make_report
-from raftcluster.node.status import member_rows, node_status
+from raftcluster.node.status import match_indexes, member_row, node_status
 from raftcluster.node.voters import EngineVoters
 from raftcluster.records.events.log import EventLog
 from raftcluster.records.events.recorder import Recorder
@@ -85,6 +85,7 @@ from raftcluster.records.maillog.merge import MergedLog
 from raftcluster.records.verification.examination import Examiner, inspectors
 from raftcluster.records.verification.report import VerificationReport
 from raftcluster.records.verification.verifier import Verifier
+from raftcluster.status import ClusterOverview, NodeStatus, OptionalStatus
 from raftcluster.storage import modes
 from raftcluster.storage.directory import DataDirectory, archive
 from raftcluster.storage.local import LocalStore
@@ -668,28 +669,36 @@ class Node:
             "leadership did not move in time", subject=str(node or "cluster"), remedy="see status, try again"
         )
 
-    def status(self) -> dict[str, Value]:
+    def status(self) -> NodeStatus:
         """This node's view of itself and of the cluster, as plain values. Times in seconds, cluster time in milliseconds."""
-
-        def read(replica: Replica) -> tuple[dict[str, Value], list[Member]]:
-            # One call for all tables: waking the tick thread costs more than these reads.
-            return node_status(replica, self.facts, self._runtime.failure) | {
-                "config_revision": self.config.revision(),
-                "config_applied": self.config.reports(),
-                "warnings": self.greylist.settings().warnings(),
-            }, self.members.list()
-
-        own, members = self._runtime.call(read)
-        match = own.pop("match")
-        own |= {"cluster": self.facts["cluster"], "schemas": self.schemas(), "maillog": self.maillog.status()}
-        names = {each.node_id: each.name for each in members}
-        own["arbiters"] = sorted(names.get(each, each) for each in arbiters(self.mesh, self.facts))
+        # One call for all tables: waking the tick thread costs more than these reads.
+        own, match, revision, applied, warnings, members = self._runtime.call(
+            lambda replica: (
+                node_status(replica, self.facts, self._runtime.failure),
+                match_indexes(replica),
+                self.config.revision(),
+                self.config.reports(),
+                self.greylist.settings().warnings(),
+                self.members.list(),
+            )
+        )
+        names, links = {each.node_id: each.name for each in members}, self.mesh.links()
         if names.get(self.id, self.name) != self.name:
-            own["warnings"].append(f"this node was renamed to {names[self.id]}: restart it")
-        own |= self._monitor.status()
-        if self._firewall is not None:
-            own["firewall"] = self._firewall.state()
-        return {**own, "members": member_rows(members, self.mesh.links(), own, match)}
+            warnings.append(f"this node was renamed to {names[self.id]}: restart it")
+        firewall: OptionalStatus = {} if self._firewall is None else {"firewall": self._firewall.state()}
+        return {
+            **own,
+            "config_revision": revision,
+            "config_applied": applied,
+            "warnings": warnings,
+            "cluster": self.facts["cluster"],
+            "schemas": self.schemas(),
+            "maillog": self.maillog.status(),
+            "arbiters": sorted(names.get(each, each) for each in arbiters(self.mesh, self.facts)),
+            **self._monitor.status(),
+            **firewall,
+            "members": [member_row(each, links.get(each.node_id), own, match.get(each.node_id)) for each in members],
+        }
 
     def _troubles(self) -> dict[str, str]:
         """The alarms of the node's parts: code -> text."""
@@ -705,7 +714,7 @@ class Node:
 
     astatus, atransfer, await_ready, aclose = twin(status), twin(transfer), twin(wait_ready), twin(close)
 
-    def overview(self) -> dict[str, Value]:
+    def overview(self) -> ClusterOverview:
         """Each member's own status, its rates of checks, and the waiting senders; docs/monitoring.md has the keys."""
         return self._overview.read()
 

@@ -43,6 +43,7 @@ from raftcluster.server.calls import ApiPart, Call, Resumption, call, declared, 
 from raftcluster.server.node_client import NodeClient
 from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration
 from raftcluster.server.remote_tables import Read, run_query
+from raftcluster.status import NodeStatus
 
 T = TypeVar("T")
 
@@ -373,7 +374,7 @@ class NodeApi(NodeClient):
     aquery = twin(query)
 
     @declared("status", workers=True)
-    def status(self) -> Value:
+    def status(self) -> NodeStatus:  # type: ignore[empty-body]
         """See `Node.status`. Needs no quorum."""
 
     astatus = twin(status)

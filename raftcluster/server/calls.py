@@ -20,7 +20,7 @@ import inspect
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial, wraps
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from raftcluster import limits
 from raftcluster.aio import AsyncIteration, Iteration
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from raftcluster.server.node_client import NodeClient
 
 P = ParamSpec("P")
+T = TypeVar("T")
 Run = Callable[..., Any]
 Method = Callable[Concatenate[Any, P], Value]
 AsyncMethod = Callable[Concatenate[Any, P], Coroutine[Any, Any, Value]]
@@ -175,10 +176,10 @@ def stream(
 
 def declared(
     name: str, run: Run | None = None, *, workers: bool = False
-) -> Callable[[Callable[Concatenate[Any, P], Value]], Method[P]]:
+) -> Callable[[Callable[Concatenate[Any, P], T]], Callable[Concatenate[Any, P], T]]:
     """Make a call of the declaration that this decorates; by default for administrators only."""
 
-    def decorate(declaration: Callable[Concatenate[Any, P], Value]) -> Method[P]:
+    def decorate(declaration: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
         method, _ = call(name, declaration, run)
         register(CALLS[name]._replace(workers=workers))
         return method

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final, Self, Unpack
 
 from raftcluster import limits, malloc
 from raftcluster.arguments import to_address
-from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.host import PRODUCT
 from raftcluster.node.node import Node, NodeSettings
@@ -22,6 +21,7 @@ from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import ControlServer, GroupServer, WorkerServer
 from raftcluster.server.policy.server import LISTEN, PolicyServer, parse_listen
 from raftcluster.server.supervisor import Supervisor
+from raftcluster.status import NodeStatus, OptionalStatus
 
 if TYPE_CHECKING:
     from raftcluster.server.web.server import WebServer
@@ -30,6 +30,11 @@ log = logging.getLogger("raftcluster.service")
 
 LOOK_SECONDS: Final = 0.5
 READY_SECONDS: Final = 10.0
+
+
+class _Added(OptionalStatus, total=False):
+    warnings: list[str]
+    """The node's, and those of the policy server."""
 
 
 class Service:
@@ -144,7 +149,7 @@ class Service:
             remedy = "install raftcluster with its extra: pip install '.[web]'"
             raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
 
-        def status() -> Value:
+        def status() -> NodeStatus:
             return {**self.node.status(), **self._status(), "starting": not self._is_started}
 
         server = WebServer(self.node, address, status, lambda: self._policy)
@@ -159,8 +164,8 @@ class Service:
                 return
         log.warning("no quorum yet: Postfix is answered without the cluster until there is one")
 
-    def _status(self) -> dict[str, Value]:
-        added: dict[str, Value] = {"policy": {}}
+    def _status(self) -> _Added:
+        added: _Added = {"policy": {}}
         if self._policy is not None:
             added["policy"] = {"address": self._policy.address, **self._policy.stats()}
             added["postfix_line"] = self.postfix_line

@@ -15,7 +15,7 @@ import pytest
 from raftcluster import Rejected, greylist_report, limits, postgrey_lines, postgreyreport_lines, report_html
 from raftcluster.records.maillog.entry import DROPPED, LOG, NOT_VERIFIED, PASSED, REJECTED, VERIFIED, MailLogEntry
 from raftcluster.records.maillog.merge import Batch, Logged, Notice
-from raftcluster.records.report.figures import OUTCOMES
+from raftcluster.records.report.rows import OUTCOMES
 from tests.support.zones import BERLIN, zone
 
 START = datetime(2024, 10, 26, tzinfo=UTC).timestamp()

@@ -110,7 +110,9 @@ def _running(folder: Path) -> Iterator[tuple[str, Any]]:
 def _described(name: str, thing: Any) -> Iterator[tuple[str, Any]]:
     if isinstance(thing, type) and thing.__module__.startswith("raftcluster"):
         yield name, {"bases": _bases(thing)}
-        if thing.__name__ not in MADE_BY_NODES and not getattr(thing, "_is_protocol", False):
+        if thing.__name__ not in MADE_BY_NODES and not (
+            getattr(thing, "_is_protocol", False) or typing.is_typeddict(thing)
+        ):
             yield f"{name}.__init__", {"call": _parameters(thing)}
         if thing.__name__ not in SEEN_AS_PARTS:
             yield from _members(name, thing)

@@ -18,6 +18,7 @@ PURE_MODULES = (
     "raftcluster.machine",
     "raftcluster.feature_gate",
     "raftcluster.migration",
+    "raftcluster.status",
     "raftcluster.machines.common",
     "raftcluster.machines.trail",
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftcluster.codec import Value
+from raftcluster.status import AlarmRow
 
 CRITICAL: Final = frozenset(
     {"no-quorum", "alone", "storage", "certificate-expired", "forked", "tables-differ", "recovered"}
@@ -40,9 +40,14 @@ class ClusterAlarm(NamedTuple):
         """As in "member-down mx2"."""
         return f"{self.code} {self.subject}".strip()
 
+    @property
+    def urgency(self) -> tuple[bool, ClusterAlarm]:
+        """The key that sorts the critical ones first."""
+        return self.level != "critical", self
+
     def __str__(self) -> str:
         return f"{self.text} ({self.remedy})" if self.remedy else self.text
 
-    def to_value(self) -> dict[str, Value]:
+    def to_value(self) -> AlarmRow:
         """A row of `cluster_alarms` in the status."""
-        return {**self._asdict(), "level": self.level}
+        return AlarmRow(code=self.code, subject=self.subject, text=self.text, remedy=self.remedy, level=self.level)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError
 from raftcluster.node.alarms.alarm import ClusterAlarm
+from raftcluster.status import NodeStatus
 
 LEVELS: Final = ("ok", "warning", "critical", "unknown")
 """The index is the exit code."""
@@ -25,9 +26,9 @@ class NodeHealth:
     """Those of all members, the critical ones first."""
 
     @classmethod
-    def from_status(cls, status: Mapping[str, Any]) -> Self:
+    def from_status(cls, status: NodeStatus) -> Self:
         """Judge the result of `status`. An election or a short restart of a member changes only the performance data."""
-        alarms = sorted(_alarms(status), key=lambda each: (each.level != "critical", each))
+        alarms = sorted(_alarms(status), key=lambda each: each.urgency)
         members = status["members"]
         linked = sum(row["linked"] for row in members)
         figures = {
@@ -60,9 +61,11 @@ class NodeHealth:
         return f"RAFTCLUSTER {self.level.upper()} - {summary}" + (f" | {data}" if data else "")
 
 
-def _alarms(status: Mapping[str, Any]) -> list[ClusterAlarm]:
+def _alarms(status: NodeStatus) -> list[ClusterAlarm]:
     if "cluster_alarms" in status:
-        return [ClusterAlarm(*(row[name] for name in ClusterAlarm._fields)) for row in status["cluster_alarms"]]
+        return [
+            ClusterAlarm(row["code"], row["subject"], row["text"], row["remedy"]) for row in status["cluster_alarms"]
+        ]
     # A node of release 0.1 knows only its own alarms, and has none for these two conditions.
     found = [ClusterAlarm(code, status["name"], text) for code, text in status["alarms"].items()]
     if status["leader"] is None:

@@ -28,6 +28,7 @@ from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.alarms.tracker import AlarmTracker
+from raftcluster.status import AlarmStatus
 from raftcluster.storage.directory import DataDirectory, read_object
 
 log = logging.getLogger("raftcluster.alarms")
@@ -86,14 +87,14 @@ class AlarmMonitor:
         if (ledger := self._tracker.ledger.to_value()) != self._saved:
             self._save(ledger)
 
-    def status(self) -> dict[str, Value]:
+    def status(self) -> AlarmStatus:
         """A part of `Node.status`. The troubles of the node's parts are in `alarms` before they have lasted."""
         sample = self._sampler.sample()
         texts: dict[str, list[str]] = {}
         for each in sorted(self._tracker.own):
             if each.code in conditions.MEASURED:
                 texts.setdefault(each.code, []).append(str(each))
-        found: dict[str, Value] = {
+        found: AlarmStatus = {
             "alarms": {code: "; ".join(each) for code, each in texts.items()} | dict(sample.troubles),
             "cluster_alarms": [each.to_value() for each in sorted(self._tracker.alarms.values())],
             "disk_free_bytes": None if sample.disk is None else sample.disk[1],

@@ -27,7 +27,7 @@ def run_command(command: str, change: AlarmChange, cluster: str, node: str) -> s
     }
     environment = {
         **os.environb,
-        **{f"ALARM_{name.upper()}".encode(): value.encode() for name, value in variables.items()},
+        **{f"ALARM_{name.upper()}".encode(): str(value).encode() for name, value in variables.items()},
     }
     try:
         with subprocess.Popen(

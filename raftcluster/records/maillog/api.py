@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.apis.config.local_keys import LocalConfig
-from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
@@ -27,6 +26,7 @@ from raftcluster.records.maillog.files import LogPage
 from raftcluster.records.maillog.formats import Device
 from raftcluster.records.maillog.settings import PREFIX, MailLogSettings
 from raftcluster.records.maillog.writer import MailLogWriter
+from raftcluster.status import MailLogStatus
 
 log = logging.getLogger("raftcluster.maillog")
 
@@ -119,7 +119,7 @@ class MailLog:
         writer = self._writer
         return writer is None or writer.flush(seconds)
 
-    def status(self) -> dict[str, Value]:
+    def status(self) -> MailLogStatus:
         """The numbers of the `first` and `last` entry, the files' size in `bytes`, the entries `dropped` since the start, those that are
         `unsure` because a sync failed, the current `trouble`, and the exporter's status."""
         writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0

@@ -14,15 +14,15 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from itertools import accumulate
-from typing import Any, Final
+from typing import Final
 
 from raftcluster import limits
 from raftcluster.arguments import invalid
 from raftcluster.records.maillog.entry import GREYLISTING, PASSED, MailLogEntry
 from raftcluster.records.maillog.merge import Batches, Logged, to_batch
+from raftcluster.records.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 from raftcluster.records.report.waits import SILENCE_SECONDS, MailWait, OpenWaits
 
-OUTCOMES: Final[tuple[str, ...]] = ("at_once", "delayed", "waiting", "stopped")
 PATIENCE_HOURS: Final = 4
 """A mail counts as `waiting` for so long after its last attempt, then as `stopped`."""
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)
@@ -37,7 +37,7 @@ def greylist_report(
     since: float | None = None,
     until: float | None = None,
     limit: int = 10,
-) -> dict[str, Any]:
+) -> GreylistReport:
     """The mail that greylisting has stopped and delayed, as plain data; docs/report.md has the keys.
 
     `logs` is `node.logs`, `client.logs`, or `partial(read_logs, path)`. `since` and `until` are seconds since the epoch, by default the
@@ -65,7 +65,8 @@ def greylist_report(
             break
     for unended in waits:
         figures.add_wait(unended)
-    return {**figures.values(), "approximate": waits.has_overflowed or figures.has_overflowed}
+    figures.has_overflowed |= waits.has_overflowed
+    return figures.values()
 
 
 def local(seconds: float) -> datetime:
@@ -77,23 +78,29 @@ class _Tally:
     """The outcomes of some mail, and the seconds that the delayed mail has waited."""
 
     def __init__(self) -> None:
-        self.outcomes = Counter[str]()
+        self.outcomes = Counter[Outcome]()
         self.waits = Counter[int]()
 
     def update(self, other: _Tally) -> None:
         self.outcomes.update(other.outcomes)
         self.waits.update(other.waits)
 
-    def values(self) -> dict[str, Any]:
+    def values(self) -> Counts:
         seconds = sorted(self.waits)
         ranks = list(accumulate(self.waits[each] for each in seconds))
+
+        def wait(percent: int) -> int | None:
+            return seconds[bisect_left(ranks, math.ceil(ranks[-1] * percent / 100))] if ranks else None
+
         return {
             "mails": self.outcomes.total(),
-            **{outcome: self.outcomes[outcome] for outcome in OUTCOMES},
-            **{
-                f"{name}_wait": seconds[bisect_left(ranks, math.ceil(ranks[-1] * percent / 100))] if ranks else None
-                for name, percent in (("median", 50), ("p95", 95), ("longest", 100))
-            },
+            "at_once": self.outcomes["at_once"],
+            "delayed": self.outcomes["delayed"],
+            "waiting": self.outcomes["waiting"],
+            "stopped": self.outcomes["stopped"],
+            "median_wait": wait(50),
+            "p95_wait": wait(95),
+            "longest_wait": wait(100),
         }
 
 
@@ -150,7 +157,7 @@ class _Figures:
         insort(ranking, wait, key=lambda each: (-each.seconds, not each.pool))
         del ranking[self._limit :]
 
-    def _count(self, node: str, first: MailLogEntry, outcome: str) -> _Tally | None:
+    def _count(self, node: str, first: MailLogEntry, outcome: Outcome) -> _Tally | None:
         """The tally that has counted the mail; None if it is of another period."""
         if not self._since <= first.time < self._until:
             return None
@@ -158,21 +165,21 @@ class _Figures:
         tally.outcomes[outcome] += 1
         return tally
 
-    def values(self) -> dict[str, Any]:
+    def values(self) -> GreylistReport:
         total, nodes = _Tally(), defaultdict[str, _Tally](_Tally)
         for (node, _), tally in sorted(self._tallies.items()):
             total.update(tally)
             nodes[node].update(tally)
         spread = Counter(bisect_right(WAIT_BOUNDS, seconds) for seconds in total.waits.elements())
         since = max(self._since, self._oldest) if self._tallies else self._since or self._until
-        is_short = self._until - since <= HOURLY_SECONDS
+        hours = self._series(since, "%Y-%m-%d %H:00") if self._until - since <= HOURLY_SECONDS else []
         return {
             "since": since,
             "until": self._until,
             "zone": local(self._until).tzname(),
             "total": total.values(),
-            "days": self._series(since, "day", "%Y-%m-%d"),
-            "hours": self._series(since, "hour", "%Y-%m-%d %H:00") if is_short else [],
+            "days": [{"day": day, **counts} for day, counts in self._series(since, "%Y-%m-%d")],
+            "hours": [{"hour": hour, **counts} for hour, counts in hours],
             "nodes": [{"node": node, **tally.values()} for node, tally in nodes.items()],
             "reasons": dict(self._reasons.most_common()),
             "causes": dict(self._causes.most_common()),
@@ -186,9 +193,10 @@ class _Figures:
             "stopped_others": self._ranking(are_servers=False),
             "silent": {node: reason for node, reason in self._silent.items() if reason},
             "lost": self._lost,
+            "approximate": self.has_overflowed,
         }
 
-    def _series(self, since: float, name: str, form: str) -> list[dict[str, Any]]:
+    def _series(self, since: float, form: str) -> list[tuple[str, Counts]]:
         """A row per day or hour; in the period's last year also for those without mail."""
         rows = defaultdict[str, _Tally](_Tally)
         if self._tallies:
@@ -196,9 +204,9 @@ class _Figures:
             rows.update({f"{local(hour):{form}}": _Tally() for hour in hours})
         for (_, quarter), tally in self._tallies.items():
             rows[f"{local(quarter * _QUARTER):{form}}"].update(tally)
-        return [{name: label, **rows[label].values()} for label in sorted(rows)]
+        return [(label, rows[label].values()) for label in sorted(rows)]
 
-    def _ranking(self, *, are_servers: bool) -> list[dict[str, Any]]:
+    def _ranking(self, *, are_servers: bool) -> list[StoppedRow]:
         found = (each for each in self._stopped.values() if bool(each[2].pool) == are_servers)
         return [
             {"origin": wait.origins[0], "mails": mails, "attempts": attempts, **_mail(wait)}
@@ -206,6 +214,13 @@ class _Figures:
         ]
 
 
-def _mail(wait: MailWait) -> dict[str, Any]:
-    names = ("time", "client", "client_name", "sender", "recipient")
-    return {"node": wait.node, **{name: getattr(wait.first, name) for name in names}}
+def _mail(wait: MailWait) -> FirstAttempt:
+    first = wait.first
+    return {
+        "node": wait.node,
+        "time": first.time,
+        "client": first.client,
+        "client_name": first.client_name,
+        "sender": first.sender,
+        "recipient": first.recipient,
+    }

@@ -11,8 +11,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from raftcluster.records.report.figures import OUTCOMES
-from raftcluster.records.report.tables import LABELS, Figures, ReportTable, duration, report_tables, share
+from raftcluster.records.report.rows import OUTCOMES, Counts, GreylistReport, Outcome
+from raftcluster.records.report.tables import LABELS, ReportTable, duration, report_tables, share
+
+Bars = Sequence[tuple[str, str, Mapping[Outcome, int]]]
 
 TITLE: Final = "Greylisting report"
 POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'"
@@ -55,7 +57,7 @@ STYLE: Final = """
 """.replace("&", ".greylist-report")
 
 
-def report_html(report: Figures, *, fragment: bool = False) -> str:
+def report_html(report: GreylistReport, *, fragment: bool = False) -> str:
     """The result of `greylist_report` as a page; with `fragment` as one `article` for another page. ASCII, so any encoding will do."""
     if fragment:
         article = _article(report)
@@ -73,7 +75,7 @@ def report_html(report: Figures, *, fragment: bool = False) -> str:
     return f"<!DOCTYPE html>\n{tostring(html, method='html').decode()}"
 
 
-def _article(report: Figures) -> Element:
+def _article(report: GreylistReport) -> Element:
     words, total = report_tables(report), report["total"]
     article = Element("article", {"class": "greylist-report"})
     _add(article, "h1", TITLE)
@@ -93,20 +95,20 @@ def _article(report: Figures) -> Element:
     return article
 
 
-def _plots(parent: Element, report: Figures) -> None:
-    unit = "hour" if report["hours"] else "day"
-    if rows := report[f"{unit}s"]:
-        _plot(parent, f"Mails per {unit}", OUTCOMES, [(row[unit][-5:], row[unit], row) for row in rows])
+def _plots(parent: Element, report: GreylistReport) -> None:
+    bars: Bars
+    hours: list[tuple[str, Counts]] = [(row["hour"], row) for row in report["hours"]]
+    if rows := hours or [(row["day"], row) for row in report["days"]]:
+        bars = [(name[-5:], name, {each: row[each] for each in OUTCOMES}) for name, row in rows]
+        _plot(parent, "Mails per hour" if hours else "Mails per day", OUTCOMES, bars)
     if report["total"]["delayed"]:
         bounds = [duration(each["below"]) for each in report["waits"][:-1]]
         labels = [*(f"<{bound}" for bound in bounds), "longer"]
-        bars = [(label, label, {"delayed": each["mails"]}) for label, each in zip(labels, report["waits"], strict=True)]
+        bars = [(name, name, {"delayed": each["mails"]}) for name, each in zip(labels, report["waits"], strict=True)]
         _plot(parent, "Mails by the length of their wait", ["delayed"], bars)
 
 
-def _plot(
-    parent: Element, title: str, outcomes: Sequence[str], bars: Sequence[tuple[str, str, Mapping[str, int]]]
-) -> None:
+def _plot(parent: Element, title: str, outcomes: Sequence[Outcome], bars: Bars) -> None:
     """Stacked bars, each with its label at the axis, its full name and its counts. Widths are in per cent, so that texts keep their size."""
     section = _add(parent, "section")
     _add(section, "h2", title)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from raftcluster.records.report.figures import OUTCOMES, PATIENCE_HOURS, local
-
-Figures = Mapping[str, Any]
+from raftcluster.records.report.figures import PATIENCE_HOURS, local
+from raftcluster.records.report.rows import OUTCOMES, Counts, FirstAttempt, GreylistReport, StoppedRow
 
 LABELS: Final = dict(zip(OUTCOMES, ("passed at once", "delayed", "still waiting", "never came back"), strict=True))
 CAUSES: Final = {
@@ -55,9 +54,9 @@ class WordedReport(NamedTuple):
     tables: list[ReportTable]
 
 
-def report_tables(report: Figures) -> WordedReport:
+def report_tables(report: GreylistReport) -> WordedReport:
     """The result of `greylist_report` for people, without the tables that would be empty."""
-    mails = report["total"]["mails"]
+    mails, nodes = report["total"]["mails"], {each["node"]: each for each in report["nodes"]}
     tables = [
         _longest(report),
         _stopped(
@@ -76,8 +75,8 @@ def report_tables(report: Figures) -> WordedReport:
             ("client", "attempts", "sender", "recipient", "first attempt"),
             [(_client(each), each["attempts"], *_envelope(each)) for each in report["waiting"]],
         ),
-        _tallies("Per day", "", "day", report["days"]),
-        _tallies("Per host", "A mail counts for the host of its first attempt.", "node", report["nodes"]),
+        _tallies("Per day", "", "day", {each["day"]: each for each in report["days"]}),
+        _tallies("Per host", "A mail counts for the host of its first attempt.", "node", nodes),
         ReportTable(
             "Passed at once",
             "",
@@ -85,7 +84,7 @@ def report_tables(report: Figures) -> WordedReport:
             [(_shown(name), n, share(n, mails), REASONS.get(name, "")) for name, n in report["reasons"].items()],
         ),
     ]
-    period = " to ".join(f"{local(report[end]):%Y-%m-%d %H:%M %Z}" for end in ("since", "until"))
+    period = " to ".join(f"{local(end):%Y-%m-%d %H:%M %Z}" for end in (report["since"], report["until"]))
     return WordedReport(period, _summary(report["total"]), _warnings(report), [each for each in tables if each.rows])
 
 
@@ -105,7 +104,7 @@ def share(part: int, whole: int) -> str:
     return f"{100 * part / max(1, whole):.1f} %"
 
 
-def _summary(total: Figures) -> list[str]:
+def _summary(total: Counts) -> list[str]:
     if not total["mails"]:
         return ["The mail log has no incoming mail of this period."]
     counts = {each: f"{total[each]:,} ({share(total[each], total['mails'])})" for each in OUTCOMES}
@@ -119,7 +118,7 @@ def _summary(total: Figures) -> list[str]:
     ]
 
 
-def _warnings(report: Figures) -> list[str]:
+def _warnings(report: GreylistReport) -> list[str]:
     found = [
         f"The log of {_shown(node)} is missing ({_shown(reason)}): mail that passed there may seem not to have come back."
         for node, reason in report["silent"].items()
@@ -133,7 +132,7 @@ def _warnings(report: Figures) -> list[str]:
     return found
 
 
-def _longest(report: Figures) -> ReportTable:
+def _longest(report: GreylistReport) -> ReportTable:
     causes = ", ".join(f"{count:,} {CAUSES[why]}" for why, count in report["causes"].items())
     rows = [
         (duration(each["seconds"]), each["attempts"], CAUSES[each["why"]], _client(each), *_envelope(each))
@@ -143,25 +142,24 @@ def _longest(report: Figures) -> ReportTable:
     return ReportTable("Longest waits", f"Of all delayed mail, {causes}.", columns, rows)
 
 
-def _stopped(title: str, note: str, clients: Sequence[Figures]) -> ReportTable:
+def _stopped(title: str, note: str, clients: Sequence[StoppedRow]) -> ReportTable:
     rows = [(_shown(each["origin"]), each["mails"], each["attempts"], *_envelope(each)) for each in clients]
     return ReportTable(title, note, ("client", "mails", "attempts", "last sender", "recipient", "first attempt"), rows)
 
 
-def _tallies(title: str, note: str, key: str, tallies: Sequence[Figures]) -> ReportTable:
-    counts, waits = ("mails", *OUTCOMES), ("median_wait", "longest_wait")
-    rows = [
-        (_shown(each[key]), *(each[name] for name in counts), *(duration(each[name]) for name in waits))
-        for each in tallies
-    ]
+def _tallies(title: str, note: str, key: str, tallies: Mapping[str, Counts]) -> ReportTable:
+    rows: list[Sequence[str | int]] = []
+    for label, each in tallies.items():
+        waits = duration(each["median_wait"]), duration(each["longest_wait"])
+        rows.append((_shown(label), each["mails"], *(each[outcome] for outcome in OUTCOMES), *waits))
     return ReportTable(title, note, (key, "mails", *LABELS.values(), "median wait", "longest wait"), rows)
 
 
-def _client(mail: Figures) -> str:
+def _client(mail: FirstAttempt) -> str:
     return _shown(mail["client"] if mail["client_name"] in ("", "unknown") else mail["client_name"])
 
 
-def _envelope(mail: Figures) -> tuple[str, str, str]:
+def _envelope(mail: FirstAttempt) -> tuple[str, str, str]:
     return _shown(mail["sender"] or "<>"), _shown(mail["recipient"]), f"{local(mail['time']):%Y-%m-%d %H:%M}"
 
 

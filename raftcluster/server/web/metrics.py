@@ -5,16 +5,16 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from prometheus_client import PROCESS_COLLECTOR, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from raftcluster.codec import Value
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import Node
 from raftcluster.server.policy.server import DURATION_BOUNDS, PolicyServer
 from raftcluster.server.web.readiness import has_leader, obstacle
+from raftcluster.status import NodeStatus
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"
 _USUAL: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
@@ -22,13 +22,13 @@ _USUAL: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pas
 _POLICY_ERRORS: Final = ("overdue", "malformed", "rejected", "refused", "unended")
 
 
-def scrape(node: Node, status: Value, policy: PolicyServer | None) -> bytes:
+def scrape(node: Node, status: NodeStatus, policy: PolicyServer | None) -> bytes:
     """The metrics in the text format. Raises `Unavailable` if the node does not answer. Thread: any but the tick thread."""
     return generate_latest(_Scrape(node, status, policy))
 
 
 class _Scrape:
-    def __init__(self, node: Node, status: Value, policy: PolicyServer | None) -> None:
+    def __init__(self, node: Node, status: NodeStatus, policy: PolicyServer | None) -> None:
         self._node, self._status, self._policy = node, status, policy
         self._labels = {"cluster": status["cluster"], "node": status["name"]}
 
@@ -69,12 +69,13 @@ class _Scrape:
         linked = sum(row["linked"] for row in rows if row["id"] in voters)
         yield self._metric("voters", "Members that vote.", len(voters))
         yield self._metric("spare_voters", "Linked voters beyond the quorum.", linked - len(voters) // 2 - 1)
-        for name, text, key in (
+        columns: list[tuple[str, str, Literal["linked", "round_trip", "trails_by", "clock_skew"]]] = [
             ("member_linked", "1 if the node has a link to the member.", "linked"),
             ("member_round_trip_seconds", "The last ping on the link.", "round_trip"),
             ("member_lag_entries", "Log entries that the member lacks; known to the leader.", "trails_by"),
             ("member_clock_skew_seconds", "The member's clock less the median; known to the leader.", "clock_skew"),
-        ):
+        ]
+        for name, text, key in columns:
             yield self._metric(name, text, {row["name"]: row[key] for row in rows}, "member")
 
     def _of_mail(self) -> Iterator[Metric]:

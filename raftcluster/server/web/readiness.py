@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from raftcluster import limits
-from raftcluster.codec import Value
+from raftcluster.status import NodeStatus
 
 
-def has_leader(status: Value) -> bool:
+def has_leader(status: NodeStatus) -> bool:
     """True if the node with this status leads or is linked to the leader."""
     return any(row["id"] == status["leader"] and row["linked"] for row in status["members"])
 
 
-def obstacle(status: Value) -> str:
+def obstacle(status: NodeStatus) -> str:
     """The reason why the cluster would not decide a check at this node; empty if it would. Public, so it has no names."""
     if status["failure"]:
         return "the node has failed"

@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple
 from tornado.web import RequestHandler
 
 from raftcluster import limits
-from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import Node
@@ -21,6 +20,7 @@ from raftcluster.server.policy.server import PolicyServer
 from raftcluster.server.web import metrics, tokens
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.server.web.reading import Reading
+from raftcluster.status import NodeStatus
 
 HEADERS: Final = {
     # Inline styles are for the report, which brings its own.
@@ -45,13 +45,13 @@ class Route(NamedTuple):
     """The tokens that open it; none if it is public."""
 
 
-def routes(node: Node, status: Callable[[], Value], policy: Callable[[], PolicyServer | None]) -> dict[str, Route]:
+def routes(node: Node, status: Callable[[], NodeStatus], policy: Callable[[], PolicyServer | None]) -> dict[str, Route]:
     """All addresses by their path."""
     own = Reading(status, limits.WEB_STATUS_SECONDS)
     scrape = Reading(lambda: metrics.scrape(node, status(), policy()), limits.WEB_STATUS_SECONDS)
     overview = Reading(lambda: _overview(node, status()), limits.WEB_OVERVIEW_SECONDS)
 
-    async def probe(find_fault: Callable[[Value], str], word: str) -> str:
+    async def probe(find_fault: Callable[[NodeStatus], str], word: str) -> str:
         try:
             fault = find_fault(await own.get())
         except RaftclusterError:  # Its text is not for the public.
@@ -138,16 +138,13 @@ def _file(name: str, content_type: str) -> Route:
     return Route(content_type, body)
 
 
-def _overview(node: Node, status: Value) -> str:
+def _overview(node: Node, status: NodeStatus) -> str:
     overview = node.overview()
     for member in overview["members"]:
         if member["id"] == node.id:
             member["status"] = status  # It has the policy server's warnings, too.
     # A member that is cut off from the leader may know other alarms than the rest.
     statuses = [status, *(each["status"] for each in overview["members"] if each["status"])]
-    alarms = {
-        (each.code, each.subject): each for one in reversed(statuses) for each in NodeHealth.from_status(one).alarms
-    }
-    ordered = sorted(alarms.values(), key=lambda each: (each.level != "critical", each))
-    overview["alarms"] = [{**each._asdict(), "level": each.level} for each in ordered]
+    alarms = {each.key: each for one in reversed(statuses) for each in NodeHealth.from_status(one).alarms}
+    overview["alarms"] = [each.to_value() for each in sorted(alarms.values(), key=lambda each: each.urgency)]
     return json.dumps(overview, separators=(",", ":"))

@@ -13,13 +13,13 @@ from tornado.web import Application
 
 from raftcluster import forks, limits
 from raftcluster.aio import LoopThread
-from raftcluster.codec import Value
 from raftcluster.errors import AddressInUse
 from raftcluster.node.node import Node
 from raftcluster.server.policy.server import PolicyServer
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
 from raftcluster.server.web.routes import RouteHandler, routes
+from raftcluster.status import NodeStatus, WebStatus
 from raftcluster.transport import sockets
 
 
@@ -30,7 +30,7 @@ class WebServer:
         self,
         node: Node,
         listen: tuple[str, int],
-        status: Callable[[], Value],
+        status: Callable[[], NodeStatus],
         policy: Callable[[], PolicyServer | None],
     ) -> None:
         """`status` is the node's, with that of its servers."""
@@ -54,7 +54,7 @@ class WebServer:
             starting.pop_all()
         log.info("status page at %s; raftcluster web token prints the link to sign in", self.url)
 
-    def facts(self) -> dict[str, Value]:
+    def facts(self) -> WebStatus:
         """The page's `url`, and the `fingerprint` (SHA-256) of its certificate."""
         return {"url": self.url, "fingerprint": self._certificate.fingerprint}
 

@@ -1,0 +1,160 @@
+"""The keys of a node's status and of the cluster's overview, for the terminal, the page and the metrics alike. Pure.
+
+The values are plain dicts, which travel as they are to workers, members and browsers. Keys are added, never changed, so the status of
+a node that runs an older version may lack some. Times are in seconds unless the key says otherwise.
+"""
+
+from typing import Literal, NotRequired, TypedDict
+
+from raftcluster.codec import Value
+
+Role = Literal["leader", "voter", "learner"]
+Presence = Literal["up", "silent", "older", "unlinked"]
+
+
+class MemberRow(TypedDict):
+    """A member as one node sees it. Only the leader knows `trails_by` (entries) and `clock_skew` of the others."""
+
+    id: str
+    name: str
+    address: str
+    role: Role
+    linked: bool
+    trails_by: int | None
+    generation: int
+    clock_skew: float | None
+    round_trip: float | None
+    product: str
+
+
+class AlarmRow(TypedDict):
+    """A `ClusterAlarm`."""
+
+    code: str
+    subject: str
+    text: str
+    remedy: str
+    level: str
+
+
+class ReplicaStatus(TypedDict):
+    """The node's identity, and its part in the consensus."""
+
+    id: str
+    name: str
+    cluster_id: str
+    lab: bool
+    role: Role
+    leader: str | None
+    term: int
+    voters: list[str]
+    last_index: int
+    commit_index: int
+    applied_index: int
+    durable_index: int
+    checkpoint_index: int
+    log_entries: int
+    log_bytes: int
+    overlay_keys: int
+    cluster_time_ms: int
+    clock_skews: dict[str, float]
+    storage: str
+    failure: str | None
+
+
+class AlarmStatus(TypedDict):
+    """The node's own `alarms` (code -> text), those of all members, and the figures that lead to some."""
+
+    alarms: dict[str, str]
+    cluster_alarms: NotRequired[list[AlarmRow]]
+    disk_free_bytes: int | None
+    certificate_days: NotRequired[float]
+
+
+class MailLogStatus(TypedDict):
+    """See `MailLog.status`."""
+
+    enabled: bool
+    first: int
+    last: int
+    bytes: int
+    dropped: int
+    unsure: int
+    trouble: str
+    export: dict[str, Value] | None
+
+
+class WebStatus(TypedDict):
+    """The page's address, and the SHA-256 of its certificate."""
+
+    url: str
+    fingerprint: str
+
+
+class OptionalStatus(TypedDict, total=False):
+    """The firewall, and the servers of a `Service`. `policy` and `workers` have a counter for each thing that has happened."""
+
+    firewall: dict[str, Value]
+    policy: dict[str, Value]
+    postfix_line: str | None
+    workers: dict[str, Value]
+    web: WebStatus
+    starting: bool
+
+
+class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
+    """A node's view of itself and of the cluster."""
+
+    config_revision: int
+    config_applied: list[Value]
+    warnings: list[str]
+    cluster: str
+    schemas: dict[str, int]
+    maillog: MailLogStatus
+    arbiters: list[str]
+    members: list[MemberRow]
+
+
+class Rates(TypedDict):
+    """The counts of each of the last complete seconds, oldest first."""
+
+    checks: list[int]
+    deferrals: list[int]
+
+
+class Deferral(TypedDict):
+    """An attempt, `age` seconds ago. All attempts of a mail have the same `envelope`."""
+
+    envelope: int
+    age: float
+    sender: str
+    recipient: str
+    client: str
+    client_name: str
+    reason: str
+    seconds_left: int
+
+
+class WaitingRow(Deferral):
+    """The last attempt of a mail that has not passed since."""
+
+    node: str
+
+
+class OverviewRow(MemberRow):
+    """A member, with its own answer if it is up."""
+
+    state: Presence
+    status: NodeStatus | None
+    rates: Rates | None
+
+
+class ClusterOverview(TypedDict):
+    """All members, as `node` sees them. `waiting` is None under the setting `privacy`; the web server adds `alarms`."""
+
+    time: float
+    cluster: str
+    node: str
+    members: list[OverviewRow]
+    waiting: list[WaitingRow] | None
+    alarms: NotRequired[list[AlarmRow]]
