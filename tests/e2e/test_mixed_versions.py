@@ -1,10 +1,9 @@
-"""Released and new nodes in every mixture, under leaders of both versions, while mail comes in. Real processes on the loopback; the
-released source comes from the history of the checkout."""
+"""Released and new nodes in every mixture, under leaders of both versions, while mail comes in. Real processes on the loopback; each
+release is installed from the history of the checkout."""
 
 from __future__ import annotations
 
 import json
-import os
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -15,21 +14,23 @@ from typing import Any
 import pytest
 
 from raftcluster.feature_gate import FEATURE_OF
+from raftcluster.host import PRODUCT
 from raftcluster.machines.greylist.settings import ANY_DELAY
-from tests.released import member, source
+from tests.released import member, replicated
 from tests.released.member import SECONDS
+from tests.released.releases import RELEASES, environment, install
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 
 MARKS = (f"mark{n}" for n in count())
-PREMATURE = [
-    ("lists", ["add", [["opt-out", "recipient", "postmaster@", "", None]], "", "mx", "", False]),
-    ("lists", ["upload", 32 * "a", 0, ["allow", "client", ["*"], [""]]]),
-    ("greylist", ["configure", {"delay": 5, "lab": True}, "", "", None, "mx"]),
-    ("cluster", ["product", "renamed"]),
-]
-"""Commands that new nodes would apply if their features were enabled."""
+PREMATURE = {
+    "lists rule wide-patterns": ["add", [["opt-out", "recipient", "postmaster@", "", None]], "", "mx", "", False],
+    "lists command upload": ["upload", 32 * "a", 0, ["allow", "client", ["*"], [""]]],
+    "greylist command configure": ["configure", {"delay": 5, "lab": True}, "", "", None, "mx"],
+    "cluster command product": ["product", "renamed"],
+}
+"""Addition -> a command that new nodes would apply if its feature were enabled."""
 
 
 class Process:
@@ -45,7 +46,7 @@ class Process:
         self.version = version
         command = [sys.executable, "-P", member.__file__, str(self.path), str(self.port)]
         log = self.path.with_suffix(f".{len(self.children)}.log")
-        self.children.append(Child(self.name, command, log, env={**os.environ, "PYTHONPATH": str(version)}, pipes=True))
+        self.children.append(Child(self.name, command, log, env=environment(version), pipes=True))
         self.versions[self.children[-1]] = version
         assert self.do("source") == str(version)
 
@@ -101,10 +102,11 @@ def nodes(tmp_path: Path) -> Iterator[list[Process]]:
             child.kill()
 
 
-def premature() -> Iterator[tuple[str, Any]]:
-    """`PREMATURE`, and a use of every declared command, setting and kind."""
-    yield from PREMATURE
-    for addition in FEATURE_OF:
+def premature(released: list[str]) -> Iterator[tuple[str, Any]]:
+    """For the features that are not `released`: `PREMATURE`, and a use of every declared command, setting and kind."""
+    for addition in (each for each, feature in FEATURE_OF.items() if feature not in released):
+        if addition in PREMATURE:
+            yield addition.split()[0], PREMATURE[addition]
         match addition.split():
             case [machine, "command", verb]:
                 yield machine, [verb]
@@ -114,14 +116,16 @@ def premature() -> Iterator[tuple[str, Any]]:
                 yield "lists", ["add", [["allow", kind, "example.org", "", None]], "", "mx", "", False]
 
 
-def use(nodes: list[Process]) -> None:
-    """Use everything at every node, under a leader of each version, and compare all tables."""
+def use(nodes: list[Process], features: list[str]) -> None:
+    """Use everything at every node, also the release's `features`, under a leader of each version, and compare all tables."""
     for leader in {node.version: node for node in nodes}.values():
         leader.do("call", "transfer", leader.name)
         for node in nodes:
             node.do("use", next(MARKS))
+            if features:
+                node.do("use_features", next(MARKS), features)
         if any(node.version != ROOT for node in nodes):
-            for machine, command in premature():
+            for machine, command in premature(features):
                 first, *others = [node.ask("call", "propose", machine, command) for node in nodes]
                 assert "error" in first and others == [first, first]
         leader.do("verify")
@@ -132,19 +136,24 @@ def has_all_mail_logs(node: Process) -> bool:
     return bool(node.do("logging_nodes") == ["mx1", "mx2", "mx3"])
 
 
-def assert_refused(node: Process, lacking: str) -> None:
+def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
+    """Ask for a feature, unless the release has it."""
+
     def names_them() -> bool:
         code, message, _ = node.ask("call", "greylist.configure", {"delay": 5})["error"]
         assert code == "feature-missing"
         return bool(message.endswith(f"missing: {lacking}"))
 
-    eventually(names_them, SECONDS, f"the refusal names {lacking}")
+    if ANY_DELAY not in features:
+        eventually(names_them, SECONDS, f"the refusal names {lacking}")
 
 
+@pytest.mark.parametrize("release", RELEASES)
 def test_a_released_cluster_is_upgraded_node_by_node(
-    nodes: list[Process], tmp_path_factory: pytest.TempPathFactory
+    release: str, nodes: list[Process], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    released = source.extract(tmp_path_factory.mktemp("released"))
+    released = install(release, tmp_path_factory.mktemp("released"))
+    features = replicated.features(release)
     mx1, mx2, mx3 = nodes
     mx1.launch(released)
     mx1.do("init")
@@ -154,27 +163,33 @@ def test_a_released_cluster_is_upgraded_node_by_node(
     # Each version joins through the other one.
     mx2.join(mx1, ROOT, voters=2)
     mx3.join(mx2, released, voters=3)
-    use(nodes)
-    assert_refused(mx2, "mx1, mx3")
+    use(nodes, features)
+    assert_refused(mx2, "mx1, mx3", features)
 
-    # No feature is enabled, so there is a way back.
+    # No feature is enabled that the release lacks, so there is a way back.
     mx2.restart(released, leader=mx1)
-    use(nodes)
+    use(nodes, features)
 
     mx1.restart(ROOT, leader=mx3)
     mx2.restart(ROOT, leader=mx3)
     mx3.restart(released, leader=mx1)
     mx1.wait_for_voters(3)
     mx1.do("rotate")
-    use(nodes)
-    assert_refused(mx1, "mx3")
+    use(nodes, features)
+    assert_refused(mx1, "mx3", features)
+    for node in (mx1, mx3):
+        eventually(
+            lambda asked=node: [each == PRODUCT for each in asked.do("products")] == [True, True, False],
+            SECONDS,
+            "versions",
+        )
 
     assert set().union(*(node.snapshot_senders() for node in nodes)) == {released, ROOT}
 
     # The last upgrade enables the feature; the others run on.
     mx3.restart(ROOT, leader=mx1)
     eventually(lambda: all(ANY_DELAY in node.do("enabled") for node in nodes), SECONDS, "the feature is enabled")
-    use(nodes)
+    use(nodes, features)
     verdicts = [each for node in nodes for each in node.verdicts + node.do("end_mail")]
     assert set(verdicts) == {"defer"} and [node.do("counted") for node in nodes] == [len(verdicts)] * 3
     mx1.do("call", "greylist.configure", {"delay": 5})

@@ -1,4 +1,4 @@
-"""A program that embeds a node of either version: `python -P member.py DIRECTORY PORT`, with the version as PYTHONPATH.
+"""A program that embeds a node of any version: `python -P member.py DIRECTORY PORT`, with the version as PYTHONPATH.
 
 Each line of input is JSON, a method of `Member` and its arguments; each line of output its `value` or `error`.
 """
@@ -9,7 +9,7 @@ import json
 import logging
 import sys
 import threading
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,6 @@ from raftcluster import Node
 from raftcluster.errors import RaftclusterError
 
 SECONDS = 60.0
-PRODUCT = "gateway/1.0"
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "recipient": "box@example.org", "deadline": SECONDS}
 STEADY = "steady@example.net"
 
@@ -26,7 +25,7 @@ STEADY = "steady@example.net"
 class Member:
     def __init__(self, path: Path, port: int) -> None:
         self.path = path
-        self.place: dict[str, Any] = {"node": path.name, "listen": ("127.0.0.1", port), "product": PRODUCT}
+        self.place: dict[str, Any] = {"node": path.name, "listen": ("127.0.0.1", port)}
         self.verdicts: list[str] = []
         self.ending = threading.Event()
         self.mail = threading.Thread(target=self._check_steadily, daemon=True)
@@ -43,7 +42,7 @@ class Member:
     def open(self) -> None:
         """With so short a log that a member that was away needs a snapshot."""
         bounds = sys.modules[Node.__module__].Bounds(checkpoint_keys=20, keep_entries=10)
-        self.node = Node.open(self.path, product=PRODUCT, ready_seconds=SECONDS, bounds=bounds)
+        self.node = Node.open(self.path, ready_seconds=SECONDS, bounds=bounds)
         self.node.quarantine.attach(bytes(range(32)))
         self.mail.start()
 
@@ -81,6 +80,24 @@ class Member:
         envelope.rcpt("box@example.org")
         node.quarantine.capture(envelope, digest=bytes(32), size=5, reference=mark, reason="a virus")
 
+    def use_features(self, mark: str, features: list[str]) -> None:
+        """Enable these features, and use their additions. Safe to repeat."""
+        node, greylist = self.node, self.node.greylist
+        for name in features:
+            node.members.enable_feature(name, deadline=SECONDS)
+        changes = {"text": mark, "dnsbl": f"{mark}.example", "inherited": "postgrey/24/64/9"}
+        node.propose("greylist", ["configure", changes, "", "", None, node.name])
+        file = self.path.with_suffix(".list")
+        file.write_text(f"/^{mark}[.]relay[.]example$/\n")
+        greylist.lists.load(file, about="client")
+        assert greylist.check(sender="a@example.com", client_name=f"{mark}.relay.example", **MAIL).action == "pass"
+        greylist.correspondents.add([(MAIL["recipient"], f"{mark}@far.example")])
+        assert greylist.check(sender=f"{mark}@far.example", client_name="mail.far.example", **MAIL).action == "pass"
+        for n in (1, 2):
+            host = {"client": f"198.18.{n}.1", "client_name": f"out-{n}.postbote.example"}
+            verdict = greylist.check(sender=f"{mark}@shop.example", **MAIL | host)
+        assert verdict.reason == "early", "the second host of a pool goes on with the wait"
+
     def has_voters(self, count: int) -> bool:
         roles = [each.role for each in self.node.members.list()]
         return roles == ["voter"] * count and self.node.certs.show().pending is None
@@ -93,6 +110,9 @@ class Member:
 
     def logging_nodes(self) -> list[str]:
         return sorted({each.node for batch in self.node.logs(0.0) for each in batch.entries})
+
+    def products(self) -> list[str]:
+        return [each["product"] for each in sorted(self.node.status()["members"], key=itemgetter("name"))]
 
     def enabled(self) -> list[str]:
         return [each.name for each in self.node.members.features() if each.enabled]

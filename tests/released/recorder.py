@@ -1,23 +1,17 @@
-"""Recorder of `logs.msgpack.xz`: logs, with the results and tables that the released version makes of them.
+"""Recorder of a release's logs, with the results and tables that it makes of them. `record` runs it under that release.
 
-    python -m tests.released.recorder [--seed N] [--all FILE]
-
-It starts itself again in the released source, and takes some minutes. Candidates are `scenarios`, the commands of that version's unit tests, the
-same with nonsense among them, its fuzz corpus and seeded input to its fuzzers; each goes on until everything has expired. Kept are
-those that execute something new or get a new rejection. `--all` also writes every candidate, for
-`RECORDED_LOGS=FILE ./run test tests/released/test_replicated.py -k same`.
+Candidates are `scenarios`, the commands of the release's unit tests, the same with nonsense among them, its fuzz corpus and seeded
+input to its fuzzers. Each begins with all features enabled, and goes on until everything has expired. Kept are those that execute
+something or get a rejection that no other log has, those of earlier releases included.
 """
 
 from __future__ import annotations
 
-import argparse
 import logging
 import lzma
 import os
-import shutil
-import subprocess
+import re
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from importlib import import_module
@@ -30,19 +24,21 @@ import pytest
 
 from raftcluster import limits
 from raftcluster.codec import pack, unpack
+from raftcluster.consensus.applier import Applier
 from raftcluster.errors import FrameError
+from raftcluster.lifecycle.builtin_machines import FEATURES, all_machines
 from tests.fuzz.source import Source
-from tests.released import source
-from tests.released.replay import FILE, FIRST_INDEX, Recording, replay, traced
-from tests.released.scenarios import SCENARIOS, Entries
+from tests.fuzz.surfaces.cluster import FOUNDER, GENESIS
+from tests.released.releases import RELEASES
+from tests.released.replay import FIRST_INDEX, Recording, load, replay, traced
+from tests.released.scenarios import OF_ADDITIONS, SCENARIOS, Entries
 
-SUITES = (
-    "cluster_machine cluster_auditing cluster_chain cluster_destroy cluster_features cluster_generations cluster_returning "
-    "cluster_vouching config_machine config_blobs config_typed config_attack greylist_machine greylist_api greylist_clients "
-    "greylist_lists greylist_records lease_machine notifications_machine quarantine_machine"
-).split()
+OF_MACHINES = re.compile(r"\b(Cluster|Config|Greylist|Lease|Lists|Notifications|Quarantine)Machine\b|cluster_log")
+"""Text of a test file that applies commands."""
+NO_UNIT_TESTS = {"e2e", "integration", "native", "released", "simulation"}
+SEED = 1
 LOG_ENTRIES, LOG_BYTES = 120, 500_000
-FUZZED = 100
+FUZZED = 30
 """Seeded logs per machine."""
 PAUSES_MS = (1_000, 3_600_000, 3 * 86_400_000, 40 * 86_400_000, 400 * 86_400_000)
 
@@ -51,12 +47,18 @@ Commands = list[tuple[int, Any]]
 """Cluster time and command."""
 
 
-def machines() -> Any:
-    return import_module("raftcluster.builtin").all_machines()
-
-
 def entry(time: int, operations: list[bytes]) -> bytes:
     return b"\0" + min(time, 2**64 - 1).to_bytes(8) + pack(operations)
+
+
+def with_features(log: Log) -> Log:
+    """The log with a first entry that founds a cluster, unless it does so itself, and enables all features."""
+    machine, (first, *rest) = log
+    operations = unpack(first[9:], limit_bytes=len(first))
+    commands = [GENESIS, ["report", FOUNDER[0], FOUNDER[-1], list(FEATURES)]]
+    enabling = [pack(["cluster", 16 * b"\xff", FIRST_INDEX, commands])]
+    operations = operations + enabling if machine == "cluster" else enabling + operations
+    return machine, [first[:9] + pack(operations), *rest]
 
 
 def to_log(machine: str, commands: Commands) -> Log:
@@ -64,11 +66,18 @@ def to_log(machine: str, commands: Commands) -> Log:
     return machine, [entry(time, [pack([machine, n.to_bytes(16), n, [command]])]) for n, (time, command) in numbered]
 
 
-def from_unit_tests(seed: int) -> list[tuple[str, Commands]]:
+def unit_tests() -> Iterator[str]:
+    for file in sorted(Path("tests").rglob("test_*.py")):
+        text = file.read_text()
+        if OF_MACHINES.search(text) and "real_nodes" not in text and NO_UNIT_TESTS.isdisjoint(file.parts):
+            yield str(file)
+
+
+def from_unit_tests() -> list[tuple[str, Commands]]:
     """The commands that each test applies to the first tables of a machine."""
     found: dict[tuple[str, str], tuple[object, Commands]] = {}
     with pytest.MonkeyPatch.context() as patch:
-        for kind in map(type, machines()):
+        for kind in map(type, all_machines()):
 
             def apply(self: Any, command: Any, tables: Any, time: int, real: Any = kind.apply) -> Any:
                 test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
@@ -79,7 +88,7 @@ def from_unit_tests(seed: int) -> list[tuple[str, Commands]]:
                 return real(self, command, tables, time)
 
             patch.setattr(kind, "apply", apply)
-        assert pytest.main(["-q", f"--hypothesis-seed={seed}", *(f"tests/unit/test_{each}.py" for each in SUITES)]) == 0
+        assert pytest.main(["-q", *unit_tests()]) == 0
     return [(machine, commands) for (_, machine), (_, commands) in found.items() if commands]
 
 
@@ -94,21 +103,20 @@ def spoilt(value: Any, random: Random) -> Any:
 
 
 def from_fuzzer(machine: str, data: bytes) -> Log:
-    applier = import_module("raftcluster.engine.applier").Applier
     entries: dict[int, bytes] = {}
 
-    def apply(self: Any, applied: Any, real: Any = applier.apply) -> Any:
+    def apply(self: Any, applied: Any, real: Any = Applier.apply) -> Any:
         entries[applied[1]] = applied[0]
         return real(self, applied)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(applier, "apply", apply)
+        patch.setattr(Applier, "apply", apply)
         import_module(f"tests.fuzz.surfaces.{machine}").run(data)
     return machine, list(entries.values())
 
 
 def from_scenario(scenario: Callable[[], Entries]) -> Log:
-    machine, entries, size = scenario.__name__, [], limits.OPERATION_COMMANDS
+    machine, entries, size = scenario.__name__.partition("_")[0], [], limits.OPERATION_COMMANDS
     for index, commands in enumerate(scenario(), FIRST_INDEX):
         starts = range(0, len(commands), size)
         packed = [pack([machine, index.to_bytes(8) + n.to_bytes(8), index, commands[n : n + size]]) for n in starts]
@@ -117,16 +125,16 @@ def from_scenario(scenario: Callable[[], Entries]) -> Log:
 
 
 def candidates(seed: int) -> Iterator[Log]:
-    yield from map(from_scenario, SCENARIOS)
+    yield from map(from_scenario, OF_ADDITIONS + SCENARIOS)
     random = Random(seed)
-    tested = from_unit_tests(seed)
+    tested = from_unit_tests()
     logging.disable()  # Some nonsense makes a machine fail, which is a result, too.
     for machine, commands in tested:
         yield to_log(machine, commands)
         yield to_log(
             machine, [(time, each) for time, command in commands for each in (spoilt(command, random), command)]
         )
-    for machine in [each.name for each in machines()]:
+    for machine in [each.name for each in all_machines()]:
         corpus = [file.read_bytes() for file in sorted(Path("tests/fuzz/corpus", machine).iterdir())]
         for data in corpus + [random.randbytes(800) for _ in range(FUZZED)]:
             yield from_fuzzer(machine, data)
@@ -140,48 +148,31 @@ def rejections(recording: Recording) -> set[tuple[str, ...]]:
     }
 
 
-def record(seed: int, file: Path, everything: Path | None) -> None:
+def record(file: Path) -> None:
+    print(f"seed {SEED}")
     files = {str(each) for each in Path("raftcluster").absolute().glob("*/**/*.py") if "storage" not in each.parts}
-    found: list[tuple[Recording, set[Any]]] = []
-    for machine, entries in candidates(seed):
+
+    def covering(machine: str, entries: list[bytes]) -> tuple[Recording, set[Any]]:
+        with traced(files) as arcs:
+            recording = replay(all_machines, machine, entries)
+        return recording, arcs | rejections(recording)
+
+    found = []
+    for machine, entries in map(with_features, candidates(SEED)):
         if sum(map(len, entries)) <= LOG_BYTES:
             end = max(int.from_bytes(each[1:9]) for each in entries)
-            with traced(files) as arcs:
-                recording = replay(machines, machine, entries + [entry(end + pause, []) for pause in PAUSES_MS])
-            found.append((recording, arcs | rejections(recording)))
-    if everything:
-        write(everything, [recording for recording, _ in found])
-    kept = []
-    while found:
+            found.append(covering(machine, entries + [entry(end + pause, []) for pause in PAUSES_MS]))
+    earlier = [each for release in RELEASES[:-1] for each in load(release)]
+    covered = set().union(*(covering(each.machine, each.entries)[1] for each in earlier))
+    # The scenarios of additions are kept whatever they cover: they try values, such as both sides of a limit.
+    chosen = [recording for recording, _ in found[: len(OF_ADDITIONS)]]
+    covered = covered.union(*(new for _, new in found[: len(OF_ADDITIONS)]))
+    while found := [(recording, rest) for recording, new in found if (rest := new - covered)]:
         best, covered = max(found, key=lambda each: len(each[1]) / len(each[0].entries))
-        kept.append(best)
-        found = [(recording, rest) for recording, new in found if (rest := new - covered)]
-    write(file, sorted(kept, key=lambda each: each.machine))
-
-
-def write(file: Path, recordings: list[Recording]) -> None:
-    size = file.write_bytes(lzma.compress(pack(recordings)))
-    print(f"{file}: {len(recordings)} logs, {sum(len(each.entries) for each in recordings)} entries, {size} bytes")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--all", type=Path, metavar="FILE")
-    parser.add_argument("--into", type=Path, help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    if given.into:
-        print(f"seed {given.seed}")
-        record(given.seed, given.into, given.all)
-        return
-    with tempfile.TemporaryDirectory() as folder:
-        shutil.copytree(FILE.parent, source.extract(Path(folder)) / "tests/released", dirs_exist_ok=True)
-        options = [f"--seed={given.seed}", f"--into={FILE}", *([f"--all={given.all.absolute()}"] if given.all else [])]
-        environment = {**os.environ, "PYTHONPATH": folder, "PYTHONHASHSEED": "0"}
-        subprocess.run(
-            [sys.executable, "-m", "tests.released.recorder", *options], cwd=folder, env=environment, check=True
-        )
+        chosen.append(best)
+    file.write_bytes(lzma.compress(pack(sorted(chosen, key=lambda each: each.machine))))
+    print(f"{len(chosen)} logs, {sum(len(each.entries) for each in chosen)} entries")
 
 
 if __name__ == "__main__":
-    main()
+    record(Path(sys.argv[1]))

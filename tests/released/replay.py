@@ -1,4 +1,4 @@
-"""Replay of a log through the applier. Both versions run this file: the released one to record, this one to compare."""
+"""Replay of a log through the applier. A release runs this file to record, and this version to compare."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from tests.fuzz.commands import Make, Node
+from tests.released.releases import recorded_file
 
-FILE = Path(__file__).with_name("logs.msgpack.xz")
 FIRST_INDEX = 2
 
 Arc = tuple[str, int, int]
@@ -46,8 +45,8 @@ def replay(make: Make, machine: str, entries: list[bytes]) -> Recording:
     return Recording(machine, entries, results, checksums, node.hashes())
 
 
-def load(file: Path = FILE) -> list[Recording]:
-    data = lzma.decompress(file.read_bytes())
+def load(release: str) -> list[Recording]:
+    data = lzma.decompress(recorded_file(release, "logs.msgpack.xz").read_bytes())
     return [Recording(*each) for each in unpack(data, limit_bytes=len(data))]
 
 

@@ -1,15 +1,16 @@
-"""Inventory of all that nodes must agree on, compared with that of the released version in `replicated.json`.
+"""Inventory of all that nodes must agree on, compared with the `replicated.json` of each release.
 
-    names      commands, settings, kinds, tables, messages and their fields, versions of files; each with its form
+    names      commands, settings, kinds, tables, features, messages and their fields, versions of files; each with its form
     constants  those that the code of `apply` and `tick` uses
-    branches   per function of that code, the number of branches that the recorded logs do not reach
+    branches   per function of that code, those that no recorded log reaches
     texts      those of the rejections in these branches
 
-The recorded logs vouch for the code that they execute. The inventory finds changes in the rest.
+The recorded logs vouch for the code that they execute. The inventory finds changes in the rest. Branches follow the code when it
+moves, so they are kept once, in `branches.json`.
 
-    python -m tests.released.replicated --compare LOGS
-    python -m tests.released.replicated --branches   after code was moved, and nothing is decided differently
-    python -m tests.released.replicated --release    on the commit of a release
+    python -m tests.released.replicated --compare
+    python -m tests.released.replicated --branches       after code was moved, and nothing is decided differently
+    python -m tests.released.replicated --release FILE   as `record` runs it under a release
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import ast
 import builtins
 import inspect
 import json
+import logging
 import os
 import re
 import sys
@@ -30,21 +32,26 @@ from typing import Any, Literal, NamedTuple, get_args, get_origin, get_type_hint
 
 from raftcluster import native
 from raftcluster.consensus import messages
-from raftcluster.feature_gate import FEATURE_OF
+from raftcluster.feature_gate import ADDITIONS, BY_DEFAULT, FEATURE_OF
 from raftcluster.lifecycle.backup import file as backup
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machines.greylist import selection
 from raftcluster.machines.greylist.lists import rules
 from raftcluster.machines.greylist.settings import Settings
 from raftcluster.membership import machine as cluster
-from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests.fuzz.commands import Node
+from tests.released.releases import RELEASES, recorded_file
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout
 
-FILE = Path(__file__).with_name("replicated.json")
+try:
+    from raftcluster.membership.joining import join_protocol
+except ImportError:  # under the last release
+    from raftcluster.membership import join_protocol
+
+BRANCHES = Path(__file__).with_name("branches.json")
 MODULES = ("raftcluster.machines.", "raftcluster.membership.", "raftcluster.consensus.operations")
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
@@ -58,15 +65,19 @@ ON_STREAMS = {
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""
+NEVER_GIVEN = {" bytes, more than ", " is no text"}
+"""Released rejections that `apply` could not reach: a pattern's length and encoding are checked before its address is folded."""
 DECLARE = "under a feature to ADDITIONS in raftcluster/feature_gate.py"
 
 
 class Inventory(NamedTuple):
     names: dict[str, str]
     constants: dict[str, str]
-    branches: dict[str, list[str]]
-    """Function -> the first line of each."""
     texts: list[str]
+
+
+Branches = dict[str, list[str]]
+"""Function -> the first line of each."""
 
 
 def names() -> dict[str, str]:
@@ -81,6 +92,8 @@ def names() -> dict[str, str]:
         add(f"{machine.name} command", _verbs(ast.parse(textwrap.dedent(inspect.getsource(machine.apply)))))
     for verb, (_, kinds) in cluster.COMMANDS.items():
         found[f"cluster command {verb}"] = " ".join(kind.__name__ for kind in kinds)
+    for feature, additions in ADDITIONS.items():
+        found[f"feature {feature}"] = ", ".join(sorted(additions) + ["by default"] * (feature in BY_DEFAULT))
     add("cluster fact", map(bytes.decode, cluster._FACTS))
     for name, kind in get_type_hints(Settings).items():
         found[f"greylist setting {name}"] = repr(getattr(Settings(), name))
@@ -102,27 +115,32 @@ def names() -> dict[str, str]:
     return found
 
 
-def take(recordings: list[Recording]) -> Inventory:
-    """The inventory of this version."""
+def take(unreleased: set[str], *, all_texts: bool) -> tuple[Inventory, Branches]:
+    """The inventory of this version, without the branches behind `unreleased` additions.
+
+    `all_texts` includes the rejections that a log reaches, which an earlier release may have had no log for.
+    """
     modules = {str(module.__file__): module for name, module in sys.modules.copy().items() if name.startswith(MODULES)}
     for module in modules.values():
         for cached in vars(module).values():
             if hasattr(cached, "cache_clear"):
                 cached.cache_clear()
     with traced(set(modules)) as arcs:
-        for each in recordings:
-            _apply(each)
-    found = Inventory(names(), {}, {}, [])
+        for release in RELEASES:
+            for each in load(release):
+                _apply(each)
+    found = Inventory(names(), {}, [])
+    branches: Branches = {}
     for file, module in modules.items():
         lines = {line for name, _, line in arcs if name == file}
         place = module.__name__.removeprefix("raftcluster.").removeprefix("machines.")
         for function in ast.walk(ast.parse(Path(file).read_text())) if lines else ():
             if isinstance(function, ast.FunctionDef) and any(_is_reached(each, lines) for each in function.body):
                 found.constants.update(_constants(function, module, place))
-                found.texts.extend(_texts(function, lines))
-                for branch in unreached(function, lines, _declared_in(place)):
-                    found.branches.setdefault(f"{place}.{function.name}", []).append(branch)
-    return found._replace(texts=sorted(set(found.texts)))
+                found.texts.extend(_texts(function, set() if all_texts else lines))
+                for branch in unreached(function, lines, _declared_in(place, unreleased)):
+                    branches.setdefault(f"{place}.{function.name}", []).append(branch)
+    return found._replace(texts=sorted(set(found.texts))), branches
 
 
 def _apply(recording: Recording) -> None:
@@ -141,7 +159,7 @@ def differences(released: Inventory, present: Inventory) -> Iterator[str]:
         elif name.startswith("stream ") and name not in FEATURE_OF:
             if name not in ON_STREAMS:
                 yield f'{name} is new: say in ON_STREAMS of {__name__} what a released node does with it, or add "{name}" {DECLARE}'
-        elif name not in FEATURE_OF:
+        elif name not in FEATURE_OF and not name.startswith("feature "):
             yield f'{name} is new: add "{name}" {DECLARE}'
     for name, form in released.names.items():
         if name.startswith("stream field "):
@@ -153,14 +171,18 @@ def differences(released: Inventory, present: Inventory) -> Iterator[str]:
     for name, value in present.constants.items():
         if released.constants.get(name, value) != value:
             yield f"{name} was {released.constants[name]} and is {value}: keep it, and use another constant once a feature is enabled"
-    for text in sorted({*released.texts} - {*present.texts}):
+    for text in sorted({*released.texts} - {*present.texts} - NEVER_GIVEN):
         yield f"the rejection {text!r} is gone or reworded, but nodes store and compare results: keep its text"
-    for function, branches in present.branches.items():
-        known = released.branches.get(function, [])
+
+
+def new_branches(before: Branches, present: Branches) -> Iterator[str]:
+    """Each function that has got one, with the remedy."""
+    for function, branches in present.items():
+        known = before.get(function, [])
         if len(branches) > len(known):
             yield (
                 f"{function} has a new branch that no released log reaches: {[each for each in branches if each not in known]}. "
-                f'Make its condition name a declared addition; for a rule, add "MACHINE rule NAME" {DECLARE} and ask the gate. '
+                f'Make its condition name an addition that is not released yet; for a rule, add "MACHINE rule NAME" {DECLARE} and ask the gate. '
                 "If code was only moved: python -m tests.released.replicated --branches"
             )
 
@@ -191,10 +213,10 @@ def _is_guard(node: ast.AST, declared: set[str]) -> bool:
     return not declared.isdisjoint(re.findall(r"\w+", " ".join(conditions).lower().replace("-", "_")))
 
 
-def _declared_in(place: str) -> set[str]:
-    """The names of the additions to the machines of this module's package."""
+def _declared_in(place: str, additions: set[str]) -> set[str]:
+    """The names of those `additions` that are to the machines of this module's package."""
     packages = {each.name: type(each).__module__.split(".") for each in all_machines()}
-    own = [each.split() for each in FEATURE_OF if place.partition(".")[0] in packages.get(each.split()[0], ())]
+    own = [each.split() for each in additions if place.partition(".")[0] in packages.get(each.split()[0], ())]
     return {words[-1].replace("-", "_") for words in own}
 
 
@@ -251,24 +273,40 @@ def _constants(function: ast.AST, module: ModuleType, place: str) -> Iterator[tu
                     yield label, " ".join(sorted(map(repr, items)))
 
 
-def read() -> Inventory:
-    """The inventory of the released version."""
-    return Inventory(**json.loads(FILE.read_text()))
+def read(release: str) -> Inventory:
+    return Inventory(**json.loads(recorded_file(release, "replicated.json").read_text()))
 
 
-def write(inventory: Inventory) -> None:
-    FILE.write_text(json.dumps(inventory._asdict(), indent=1, sort_keys=True) + "\n")
+def write(file: Path, content: dict[str, Any]) -> None:
+    file.write_text(json.dumps(content, indent=1, sort_keys=True) + "\n")
+
+
+def features(release: str) -> list[str]:
+    return [name.removeprefix("feature ") for name in read(release).names if name.startswith("feature ")]
+
+
+def unreleased() -> set[str]:
+    """The additions whose code may still change."""
+    return {addition for feature in ADDITIONS.keys() - features(RELEASES[-1]) for addition in ADDITIONS[feature]}
+
+
+def compare() -> Iterator[str]:
+    present, branches = take(unreleased(), all_texts=True)
+    for release in RELEASES:
+        yield from (f"since {release}: {each}" for each in differences(read(release), present))
+    yield from new_branches(json.loads(BRANCHES.read_text()), branches)
 
 
 if __name__ == "__main__":
     if native.EXTENSION is not None:  # Only Python can be traced.
         os.execve(sys.executable, sys.orig_argv, {**os.environ, native.VARIABLE: "off"})
+    logging.disable()  # Some recorded nonsense makes a machine fail, which is a result, too.
     match sys.argv[1:]:
-        case ["--compare", logs]:
-            sys.stdout.writelines(f"{each}\n" for each in differences(read(), take(load(Path(logs)))))
+        case ["--compare"]:
+            sys.stdout.writelines(f"{each}\n" for each in compare())
         case ["--branches"]:
-            write(read()._replace(branches=take(load()).branches))
-        case ["--release"]:
-            write(take(load()))
+            write(BRANCHES, take(unreleased(), all_texts=False)[1])
+        case ["--release", file]:
+            write(Path(file), take(set(), all_texts=False)[0]._asdict())
         case _:
             sys.exit(__doc__)

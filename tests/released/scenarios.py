@@ -8,10 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from hashlib import blake2b, sha256
 from itertools import product
+from random import Random
 from typing import Any
 
 from raftcluster import limits
 from raftcluster.codec import pack
+from raftcluster.machines.greylist import aliases, check
+from raftcluster.machines.greylist.settings import NAMES
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.fuzz.surfaces.lists import PATTERNS
 
@@ -78,5 +81,72 @@ def notifications() -> Entries:
     yield [["seek", f"c{n}", 0] for n in range(limits.NOTIFICATION_CONSUMERS + 1)]
 
 
+def cluster_renaming() -> Entries:
+    yield [GENESIS]
+    for name in ("mx9.example.org", "MX9.example.org", "mx9.example.org", "-", ""):
+        yield [["name", node, name] for node in ("id-1", "id-9")]
+    for name in ("mta/2", "gateway/1", "third/1", "ü", "", "mta"):
+        yield [["attributed", ORIGIN, ["product", name]]]
+    yield [["report", "id-1", name, []] for name in ("other/1", "gateway/2", "mta/3")]
+
+
+def greylist_settings() -> Entries:
+    texts = [
+        "",
+        "later",
+        "%s %r",
+        "%s %s",
+        "100 %",
+        "a\nb",
+        "x" * 500,
+        "a.example b.example",
+        "postgrey/24/64/9",
+        "postgrey/24",
+    ]
+    choices = "pool exempt off all suspicious address domain none".split()
+    for name in NAMES:
+        values = [True, False, 0, 1, 59, 60, 86_400, 86_401, -1, 0.5, *texts, *choices, None]
+        yield [["configure", {name: value}, "", "", None, "mx1"] for value in values]
+
+
+def greylist_aliases() -> Entries:
+    """Few triplets that share fewer aliases, under waits of seconds: first attempts, retries and expiries meet."""
+    random = Random(1)
+    settings = {"delay": 2, "access_line_delay": 4, "window": 12, "life": 20, "auto_allow": 0}
+    yield [["configure", settings, "", "", None, "mx1"]]
+    keys = [bytes([n]) * 16 for n in range(40)]
+    kinds = (aliases.ATTEMPT, aliases.FORMER, aliases.SENDER, aliases.CORRESPONDENT, aliases.VOUCHED, b"?")
+
+    def checked() -> bytes:
+        related = b"".join(
+            aliases.ALIAS.pack(random.choice(kinds), random.choice(keys[20:])) for _ in range(random.randrange(4))
+        )
+        flags = check.ALIASED | check.HASHED | random.choice((0, 0, check.REPEATED, check.ACCESS_LINE))
+        head = check.HEAD.pack(1, random.choice(keys[:30]), b"node%04d" % random.randrange(2), flags)
+        return head + bytes(16) + related + bytes([len(related)])
+
+    for _ in range(60):
+        yield [checked() for _ in range(4)] + [["aliases", [[random.choice(keys[20:]), random.choice(keys[:30])]]]]
+    yield [["aliases", rows] for rows in (5, [[b"short", keys[0]]])]
+
+
+def lists_files() -> Entries:
+    part, change = ["allow", "client", ["*"], [""]], ["added", [["allow", "client", "*", ""]], 1]
+    versions = [f"{n:032x}" for n in range(limits.LIST_FILES + 1)]
+    yield [["upload", versions[0], 0, each] for each in (5, ["allow", "client", [5], [""]], [*part[:3], []])]
+    yield [["upload", version, 0, part] for version in ("x", *versions)]
+    yield [["upload", versions[0], number, part] for number in (3, 1)]
+    yield [["import", "a", "", versions[0], [each], *ORIGIN] for each in (5, ["added", [[5]], 1])]
+    yield [["import", name, "", versions[0], [change], *ORIGIN] for name in ("", "x" * 999)]
+    yield [["import", version, "", version, [change], *ORIGIN] for version in versions]
+    yield [["upload", versions[-1], 0, part], ["import", "one more", "", versions[-1], [change], *ORIGIN]]
+    for previous, version in ((versions[1], ""), (versions[0], versions[-1]), (versions[-1], "")):
+        yield [["import", versions[0], previous, version, [change, change], *ORIGIN]]
+    wide = ["*", "postmaster@", "@", "/^mx[0-9]+$/", "/(/", "//", "unknown", "bücher.example", "192.0.2", "a@b@"]
+    for kind in ("client", "client-name", "sender", "sender-domain", "recipient", "recipient-domain"):
+        yield [["add", [["allow", kind, each, "", None]], *ORIGIN, False] for each in wide]
+
+
 SCENARIOS = (cluster, config, greylist, lists, notifications)
-"""Each has the name of its machine."""
+OF_ADDITIONS = (cluster_renaming, greylist_settings, greylist_aliases, lists_files)
+"""The name of each scenario begins with that of its machine."""

@@ -1,18 +1,15 @@
-"""Files of the released version: a data directory with something of everything, and a backup of the same state.
+"""Files of a release, which `record` has it make: a data directory with something of everything, and a backup of the same state.
 
-The archive is made by the released version itself, from a checkout of it:
-
-    git worktree add ../released 920e69e
-    PYTHONPATH=../released .venv/bin/python tests/released/stored.py
-
-Its expected.json is what `read` found there and then; `made` is the time at which everything in it is alive. A second archive has the
-data directory of a cluster that was not made with `--lab`, after one greylist check. Archives that exist are kept.
+The archive's expected.json is what `read` found there and then; `made` is the time at which everything in it is alive. With
+`--production` it has the directory of a cluster that was made without options, after one greylist check.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import os
+import sys
 import tarfile
 import tempfile
 import time
@@ -23,13 +20,12 @@ from typing import Annotated, Any
 import msgspec
 
 import raftcluster
-from raftcluster import Envelope, Node, Service
+from raftcluster import Envelope, Migration, Node, Service, migration
 from raftcluster.codec import Value
+from raftcluster.feature_gate import ADDITIONS
 from raftcluster.machine import Tables
 from tests.support.helpers import eventually, free_ports
 
-ARCHIVE = Path(__file__).with_name("stored.tar.xz")
-PRODUCTION = Path(__file__).with_name("production.tar.xz")
 PRODUCT = "mail-gateway/4.2"
 KEY = bytes(range(32))
 """Seals the envelopes of the quarantine."""
@@ -37,6 +33,22 @@ MAIL: dict[str, dict[str, Any]] = {
     name: {"client": f"192.0.2.{number}", "sender": f"{name}@example.net", "recipient": "box@example.org"}
     for number, name in enumerate(("passed", "deferred"), 7)
 }
+POOL: dict[str, Any] = {"sender": "news@shop.example", "recipient": "box@example.org"}
+"""Mail that has passed from one host of a pool."""
+BACKUPS = "/proc/self/cwd/backups"
+"""The folder of the schedule: an absolute path that a test can put among its own files."""
+SETTINGS = {
+    "text": "Please wait",
+    "spf": "exempt",
+    "clients": "all",
+    "dnsbl": "dnsbl.example",
+    "exempt_providers": False,
+    "exempt_roles": False,
+    "inherited": "postgrey/24/64/4102444800",
+    "known_senders": "none",
+    "access_line_delay": 7200,
+}
+"""Those that need a feature."""
 
 
 class Counter:
@@ -53,6 +65,12 @@ class Counter:
 
     def tick(self, tables: Tables, time: int) -> None:
         """Totals do not expire."""
+
+
+class Tally(Counter):
+    """A state machine that a migration has added."""
+
+    name, schema = "tally", 2
 
 
 class Antispam(msgspec.Struct):
@@ -104,6 +122,17 @@ def read(node: Node) -> dict[str, Any]:
         ),
         "events": _rows(raftcluster.read_events(path), "sequence id time event message"),
     }
+    found |= {
+        "features": [each.name for each in node.members.features() if each.enabled],
+        "product": node.members.facts().product,
+        "greylist, settings of features": {key: settings[key] for key in SETTINGS},
+        "greylist, files": _rows(greylist.lists.files(), "name entries author"),
+        "backups": [node.backups.status().get(key) for key in ("folder", "every", "keep")],
+    }
+    if Tally.name in node.schemas():
+        found["tally"] = node.query(
+            Tally.name, lambda tables, _: [list(row) for row in tables.scan("totals", limit=10)]
+        )
     return dict(json.loads(json.dumps(found, default=lambda value: value.hex())))
 
 
@@ -159,51 +188,72 @@ def _fill(node: Node) -> None:
         assert node.propose("counter", "apples") == total
 
 
+def _use_features(node: Node, folder: Path) -> None:
+    greylist, clients = node.greylist, folder / "whitelist_clients"
+    node.members.enable_feature("raftcluster.greylist-any-delay", deadline=60)  # A lab cluster does not ask for it.
+    greylist.configure({"delay": 1})
+    eventually(
+        lambda: greylist.check(client="203.0.113.7", client_name="out-1.postbote.example", **POOL).action == "pass"
+    )
+    greylist.configure({**SETTINGS, "delay": 3600})
+    assert greylist.correspondents.add([("box@example.org", "friend@far.example")]) == 1
+    clients.write_text("partner.example\n/^mx[0-9]+\\.relay\\.example$/\n10.1.0.0/16\n")
+    greylist.lists.load(clients, author="anna")
+    greylist.lists.add("opt-out", "recipient", "sales@")
+    node.backups.schedule(BACKUPS, every="1d", keep=3)
+    assert node.propose(Tally.name, "pears") == 1
+
+
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
     """One that joins and is removed; and an invitation that is open."""
     path, here = folder / "second", ("127.0.0.1", free_ports(1)[0])
-    token = str(node.members.invite("mx2", reason="a second host", author="anna"))
-    how: dict[str, Any] = {"product": PRODUCT, "machines": [Counter()]}
-    raftcluster.join(path, address=address, token=token, node="mx2", listen=here, **how)
+    token = str(node.members.invite("new", reason="a second host", author="anna"))
+    how: dict[str, Any] = {"product": PRODUCT, "machines": [Counter(), Migration(new=Tally())]}
+    raftcluster.join(path, address=address, token=token, node="new", listen=here, **how)
     with Node.open(path, **how):
         eventually(lambda: len(node.status()["voters"]) == 2)
         eventually(lambda: node.certs.show().pending is None)
+        node.members.rename("new", "mx2")
         node.members.remove("mx2", reason="was a test", author="anna")
     eventually(lambda: node.certs.show().pending is None)
     node.members.invite("mx3", reason="not yet here", author="bert")
 
 
-def _make() -> None:
+def _make(archive: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="raftcluster-stored-") as name:
         folder, address = Path(name), ("127.0.0.1", free_ports(1)[0])
+        os.chdir(folder)
         data, saved = folder / "data", folder / "state.backup"
-        raftcluster.init(data, cluster="kept", node="mx1", listen=address, lab=True, product=PRODUCT)
-        with Service(data, policy=None, product=PRODUCT, machines=[Counter()]) as service:
+        raftcluster.init(data, cluster="kept", node="mx1", listen=address, lab=True, product="former/1")
+        with Node.open(data, product="former/1", machines=[Counter()]) as node:
+            node.members.rename_product(PRODUCT)
+        with Service(data, policy=None, product=PRODUCT, machines=[Counter(), Migration(new=Tally())]) as service:
             node = service.node
             node.wait_ready(60)
             _second_member(node, folder, address)
             _fill(node)
+            _use_features(node, folder)
             node.maillog.flush()
             node.backup(saved)
             eventually(lambda: [each["event"] for each in raftcluster.read_events(data)].count("backup-taken"))
             expected = {"made": time.time(), "state": read(node)}
+            unused = ADDITIONS.keys() - {*expected["state"]["features"], migration.FEATURE}
+            assert not unused, f"_use_features is to use {unused}, and `read` to find what they store"
         (folder / "expected.json").write_text(json.dumps(expected, indent=1, ensure_ascii=False) + "\n")
-        with tarfile.open(ARCHIVE, "w:xz") as packed:
+        with tarfile.open(archive, "w:xz") as packed:
             for each in ("expected.json", "state.backup", "data"):
                 packed.add(folder / each, each, filter=lambda file: None if file.name.endswith(".sock") else file)
 
 
-def _make_production() -> None:
+def _make_production(archive: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="raftcluster-stored-") as name:
         data = Path(name) / "data"
         raftcluster.init(data, cluster="production", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
         with Node.open(data) as node:
             assert node.greylist.check(**MAIL["deferred"]).action == "defer"
-        with tarfile.open(PRODUCTION, "w:xz") as packed:
+        with tarfile.open(archive, "w:xz") as packed:
             packed.add(data, "data")
 
 
 if __name__ == "__main__":
-    for archive, make in ((ARCHIVE, _make), (PRODUCTION, _make_production)):
-        if not archive.exists():
-            make()
+    (_make_production if "--production" in sys.argv else _make)(Path(sys.argv[-1]))

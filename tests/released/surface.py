@@ -1,7 +1,6 @@
 """The public surface: names, parameters, fields of results, commands and options, as data that can be compared.
 
-`python -m tests.released.surface --write` records the surface of the code in this checkout in surface.json. That is done at a
-release only: the file says what programs written against the released version may use.
+`record` runs this under a release: its surface.json says what programs written against it may use.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ import sys
 import tempfile
 import typing
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -21,11 +21,9 @@ from typing import Any
 import click
 
 import raftcluster
-from docs.generators.cli_page import commands
 from raftcluster import Node, Worker
+from tests.released.releases import recorded_file
 from tests.support.helpers import free_ports
-
-FILE = Path(__file__).with_name("surface.json")
 
 Surface = dict[str, Any]
 """By name: the parameters of a function (`call`, or `await`), the `members` of its result (`NAME()`), the public `bases` of a class,
@@ -47,20 +45,31 @@ MODULES = {
     "raftcluster.errors": "RaftclusterError Refusal Rejected Unavailable OutcomeUnknown",
     "raftcluster.failpoints": "arm",
     "raftcluster.heap": "lean rare_collections trim",
+    "raftcluster.hosts.deployment": "artefact",
+    "raftcluster.hosts.discovery.dns_records": "MailExchangers Services",
+    "raftcluster.hosts.discovery.keepalived": "Keepalived",
+    "raftcluster.hosts.discovery.pacemaker": "Pacemaker",
+    "raftcluster.hosts.installation.artefact": "GLIBC SUMS WHEELS Artefact",
+    "raftcluster.hosts.installation.paths": "DIRECTORY OPTIONS USER unit",
     "raftcluster.iteration": "AsyncIteration Cursor Followers Idle Iteration",
     "raftcluster.machine": "ReadTables StateMachine Tables",
+    "raftcluster.machines.config.rules": "BlobMissing CyclicValue Forgotten InvalidValue NodeLocal RevisionMismatch ValueTooLarge",
     "raftcluster.push.artefact": "SUMS WHEELS Artefact",
     "raftcluster.push.build": "EPOCH",
     "raftcluster.push.unit": "DIRECTORY OPTIONS USER unit",
     "raftcluster.pushing": "artefact",
+    "raftcluster.server.call_server": "ControlServer",
+    "raftcluster.server.client": "Client",
 }
 """What the released documentation, examples, entry points and packaging import from elsewhere than `raftcluster`."""
 
 PARTS = {
-    "node": "config config.local greylist greylist.lists greylist.records notifications quarantine lease members tokens certs maillog",
-    "worker": "config greylist greylist.lists notifications quarantine lease maillog",
-    "client": "config greylist greylist.lists greylist.records notifications quarantine lease members tokens certs",
+    "node": "backups config config.local greylist greylist.correspondents greylist.lists greylist.records notifications quarantine lease members tokens certs maillog",
+    "worker": "config greylist greylist.correspondents greylist.lists greylist.records notifications quarantine lease maillog",
+    "client": "backups config greylist greylist.correspondents greylist.lists greylist.records notifications quarantine lease members tokens certs",
 }
+OF_THE_HOST = {"raftcluster.EXTENSION_STATE"}
+"""Constants whose value depends on the installation."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
 """Methods of `Node` that serve other nodes."""
 MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "Notifications", "Quarantine"}
@@ -81,9 +90,8 @@ def surface() -> Surface:
     return dict(json.loads(json.dumps(found)))
 
 
-def recorded() -> Surface:
-    """The surface of the released version."""
-    return dict(json.loads(FILE.read_text()))
+def recorded(release: str) -> Surface:
+    return dict(json.loads(recorded_file(release, "surface.json").read_text()))
 
 
 def _running(folder: Path) -> Iterator[tuple[str, Any]]:
@@ -122,7 +130,7 @@ def _described(name: str, thing: Any) -> Iterator[tuple[str, Any]]:
     elif isinstance(thing, ModuleType | click.Command) or callable(thing):
         yield name, None
     else:
-        yield name, {"value": thing} if isinstance(thing, str | int) else None
+        yield name, {"value": thing} if isinstance(thing, str | int) and name not in OF_THE_HOST else None
 
 
 def _bases(kind: type) -> list[str]:
@@ -187,15 +195,30 @@ def _hints(thing: Any) -> dict[str, Any]:
     """Annotations as types. Names that a module imports for type checkers only are looked up among all of the library's classes."""
     unwrapped = inspect.unwrap(thing)
     home = vars(sys.modules[unwrapped.__module__])
-    loaded = [vars(module) for name, module in sys.modules.items() if name.startswith("raftcluster.")]
-    classes = {name: value for each in loaded for name, value in each.items() if isinstance(value, type)}
+    classes = _classes(len(sys.modules))
     return typing.get_type_hints(unwrapped, localns={name: classes[name] for name in classes.keys() - home.keys()})
+
+
+@cache
+def _classes(modules: int) -> dict[str, type]:
+    """The library's classes while so many `modules` are imported."""
+    loaded = [vars(module) for name, module in sys.modules.items() if name.startswith("raftcluster.")]
+    return {name: value for each in loaded for name, value in each.items() if isinstance(value, type)}
+
+
+def _contexts(command: click.Command, path: str) -> Iterator[tuple[click.Context, str]]:
+    """Of `command` and of all below it, each with its full name."""
+    context = click.Context(command)
+    yield context, path
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context):
+            yield from _contexts(command.get_command(context, name), f"{path} {name}")
 
 
 def _commands() -> Iterator[tuple[str, Any]]:
     from raftcluster.cli.main import main
 
-    for context, path in commands(main, "raftcluster"):
+    for context, path in _contexts(main, "raftcluster"):
         yield path, {"arguments": [each.name for each in context.command.params if isinstance(each, click.Argument)]}
         for each in context.command.params:
             names = [*each.opts, *each.secondary_opts] if isinstance(each, click.Option) else [str(each.name).upper()]
@@ -206,7 +229,5 @@ def _commands() -> Iterator[tuple[str, Any]]:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] != ["--write"]:
-        sys.exit("usage: python -m tests.released.surface --write")
     lines = (f"{json.dumps(name)}: {json.dumps(about)}" for name, about in sorted(surface().items()))
-    FILE.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    Path(sys.argv[1]).write_text("{\n" + ",\n".join(lines) + "\n}\n")

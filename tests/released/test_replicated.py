@@ -1,13 +1,11 @@
-"""This version applies a log as the released one does, and all that it adds is declared and hidden until its feature is enabled."""
+"""This version applies a log as each release does, and all that it adds is declared and hidden until its feature is enabled."""
 
 from __future__ import annotations
 
 import ast
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,18 +18,14 @@ from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.features import ON_REQUEST, checked
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.released import replicated
-from tests.released.replay import FILE, FIRST_INDEX, Recording, load, replay
-from tests.released.replicated import Inventory, differences
+from tests.released.releases import RELEASES
+from tests.released.replay import FIRST_INDEX, Recording, load, replay
+from tests.released.replicated import Inventory, differences, new_branches
 from tests.support import checkout
 
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
 MACHINES = [each.name for each in all_machines()]
 ORIGIN = ["anna", "mx1", "reason"]
-
-
-@pytest.fixture(scope="module")
-def recordings() -> list[Recording]:
-    return load(Path(os.environ.get("RECORDED_LOGS", FILE)))
 
 
 def commands(entry: bytes) -> list[list[Any]]:
@@ -46,8 +40,9 @@ def outcomes(recording: Recording) -> Iterator[tuple[Any, operations.Result]]:
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_released_logs_give_the_same_results_and_tables(recordings: list[Recording], machine: str) -> None:
-    own = [each for each in recordings if each.machine == machine]
+@pytest.mark.parametrize("release", RELEASES)
+def test_released_logs_give_the_same_results_and_tables(release: str, machine: str) -> None:
+    own = [each for each in load(release) if each.machine == machine]
     assert own
     for released in own:
         present = replay(all_machines, machine, released.entries)
@@ -59,19 +54,20 @@ def test_released_logs_give_the_same_results_and_tables(recordings: list[Recordi
         assert present.digests == released.digests, GUIDE
 
 
-def test_the_logs_have_every_released_command_both_applied_and_rejected(recordings: list[Recording]) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_logs_have_every_released_command_both_applied_and_rejected(release: str) -> None:
     seen = set()
-    for recording in recordings:
+    for recording in [each for so_far in RELEASES[: RELEASES.index(release) + 1] for each in load(so_far)]:
         for command, result in outcomes(recording):
             inner = command[-1] if isinstance(command, list) and command[:1] == [ATTRIBUTED] else command
             if isinstance(inner, list) and inner:
                 seen.add((f"{recording.machine} command {inner[0]}", result[0]))
-    verbs = [name for name in replicated.read().names if " command " in name]
+    verbs = [name for name in replicated.read(release).names if " command " in name]
     assert {(verb, kind) for verb in verbs for kind in (operations.DONE, operations.REJECTED)} - seen == set()
 
 
 def test_every_change_is_declared() -> None:
-    command = [sys.executable, "-m", "tests.released.replicated", "--compare", os.environ.get("RECORDED_LOGS", FILE)]
+    command = [sys.executable, "-m", "tests.released.replicated", "--compare"]
     if found := subprocess.check_output(command, cwd=checkout.ROOT, text=True):
         pytest.fail(found + GUIDE, pytrace=False)
 
@@ -84,9 +80,10 @@ def test_every_declaration_names_something() -> None:
 
 
 def test_each_kind_of_change_is_reported_with_its_remedy() -> None:
-    released = Inventory({"message term": "term", "lease table a": ""}, {"SWEEP": "1"}, {}, ["is full"])
+    released = Inventory({"message term": "term", "lease table a": ""}, {"SWEEP": "1"}, ["is full"])
     names = {"message term": "term [more]", "message ping": "", "lists kind x": "", "cluster command product": ""}
-    found = differences(released, Inventory(names, {"SWEEP": "2", "OTHER": "3"}, {"decide": ["return 0"]}, []))
+    present = Inventory(names | {"feature raftcluster.next": ""}, {"SWEEP": "2", "OTHER": "3"}, [])
+    found = [*differences(released, present), *new_branches({}, {"decide": ["return 0"]})]
     remedies = [
         'add "lists kind x"',
         "add it to ADDED",

@@ -1,4 +1,4 @@
-"""The released version's data directory and backup open whole.
+"""The data directory and the backup of each release open whole.
 
 The wall clock of these tests stands where the archive was made, so that leases, triplets and messages in it are alive in any year.
 The last test has the real clock: a cluster of one node whose certificate has expired starts, and makes its next one by itself.
@@ -17,25 +17,43 @@ import pytest
 import raftcluster
 from raftcluster import LeaseHeld, Node, Rejected
 from raftcluster.errors import DataVersion
+from raftcluster.host import PRODUCT as OWN_PRODUCT
 from raftcluster.machines.greylist.settings import ANY_DELAY
-from tests.released.stored import ARCHIVE, MAIL, PRODUCT, PRODUCTION, Counter, read
+from tests.released.releases import RELEASES, recorded_file
+from tests.released.stored import MAIL, POOL, PRODUCT, Counter, Tally, read
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
 
 SECONDS = 60.0
 LOGS = {"members, log", "audit", "mail log", "events"}
 """They go on when a node starts."""
-NOT_IN_BACKUPS = {"node", "config, of this host", "members", "invitations", "mail log", "events"}
+NOT_IN_BACKUPS = {"node", "config, of this host", "members", "invitations", "mail log", "events", "backups"}
+
+
+pytestmark = pytest.mark.parametrize("release", RELEASES)
+
+
+def unpack(release: str, name: str, folder: Path) -> Path:
+    """Put an archive's files into `folder`; the node listens at a port that is free here."""
+    with tarfile.open(recorded_file(release, name)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
+        archive.extractall(folder)
+    raftcluster.readdress(folder / "data", listen=("127.0.0.1", free_ports(1)[0]))
+    return folder
 
 
 @pytest.fixture
-def stored(tmp_path: Path) -> Path:
-    """The archive's files; the node listens at a port that is free here."""
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
-        archive.extractall(tmp_path)
-    raftcluster.readdress(tmp_path / "data", listen=("127.0.0.1", free_ports(1)[0]))
-    return tmp_path
+def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "backups").mkdir()  # `stored.BACKUPS`
+    return unpack(release, "stored.tar.xz", tmp_path)
+
+
+@pytest.fixture
+def machines(stored: Path) -> list[Counter]:
+    """Those of the product that has stored it."""
+    has_tally = Tally.name in json.loads((stored / "expected.json").read_text())["state"]
+    return [Counter(), Tally()] if has_tally else [Counter()]
 
 
 @pytest.fixture
@@ -51,8 +69,8 @@ def expected(stored: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return state
 
 
-def opened(path: Path) -> Node:
-    return Node.open(path, product=PRODUCT, machines=[Counter()], ready_seconds=SECONDS)
+def opened(path: Path, machines: list[Counter]) -> Node:
+    return Node.open(path, product=PRODUCT, machines=machines, ready_seconds=SECONDS)
 
 
 def missing(expected: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
@@ -65,7 +83,7 @@ def missing(expected: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def check_decisions(node: Node) -> None:
+def check_decisions(node: Node, expected: dict[str, Any]) -> None:
     """What is stored is in force."""
     verdicts = {name: node.greylist.check(**mail, deadline=SECONDS) for name, mail in MAIL.items()}
     assert {name: (each.action, each.reason) for name, each in verdicts.items()} == {
@@ -80,28 +98,37 @@ def check_decisions(node: Node) -> None:
     with pytest.raises(LeaseHeld), node.lease("nightly-scan"):
         pass
     assert node.propose("counter", "apples", deadline=SECONDS) == 3
+    stranger = {"sender": "a@other.example", "recipient": "c@example.org"}
+    answer = {"sender": "friend@far.example", "recipient": "box@example.org"}
+    for feature, mail, reason in (
+        ("list-files", {"client": "10.1.3.4", **stranger}, "allowed"),
+        ("list-files", {"client": "198.18.0.1", "client_name": "mx7.relay.example", **stranger}, "allowed"),
+        ("list-files", {"client": "198.18.0.1", **stranger, "recipient": "sales@example.org"}, "opted-out"),
+        ("senders", {"client": "198.18.1.1", "client_name": "out-2.postbote.example", **POOL}, "known"),
+        ("senders", {"client": "198.18.2.1", "client_name": "mail.far.example", **answer}, "correspondent"),
+    ):
+        is_stored = f"raftcluster.greylist-{feature}" in expected.get("features", ())
+        assert node.greylist.check(**mail, deadline=SECONDS).reason == (reason if is_stored else "new"), mail
 
 
-def test_a_released_data_directory_opens_whole(stored: Path, expected: dict[str, Any]) -> None:
-    with opened(stored / "data") as node:
+def test_a_released_data_directory_opens_whole(stored: Path, machines: list[Counter], expected: dict[str, Any]) -> None:
+    with opened(stored / "data", machines) as node:
         assert missing(expected, read(node)) == {}
-        check_decisions(node)
-    assert raftcluster.scrub(stored / "data", machines=[Counter()]).verdict == "sound"
+        check_decisions(node, expected)
+    assert raftcluster.scrub(stored / "data", machines=machines).verdict == "sound"
 
 
-def test_a_released_lab_cluster_takes_a_short_delay(stored: Path, expected: dict[str, Any]) -> None:
-    with opened(stored / "data") as node:
+def test_a_released_lab_cluster_takes_a_short_delay(
+    stored: Path, machines: list[Counter], expected: dict[str, Any]
+) -> None:
+    with opened(stored / "data", machines) as node:
         assert node.greylist.settings().lab
         node.greylist.configure({"delay": 1})
-        assert requested_features(node) == []
+        assert {each.name for each in requested_features(node)} <= {*expected.get("features", ())}, "none is needed"
 
 
-def test_a_released_production_cluster_takes_a_short_delay(tmp_path: Path) -> None:
-    with tarfile.open(PRODUCTION) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
-        archive.extractall(tmp_path)
-    raftcluster.readdress(tmp_path / "data", listen=("127.0.0.1", free_ports(1)[0]))
-    with Node.open(tmp_path / "data", ready_seconds=SECONDS) as node:
+def test_a_released_production_cluster_takes_a_short_delay(release: str, tmp_path: Path) -> None:
+    with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"
         node.greylist.configure({"delay": 1})
@@ -109,23 +136,28 @@ def test_a_released_production_cluster_takes_a_short_delay(tmp_path: Path) -> No
         assert node.greylist.settings().delay == 1
 
 
-def test_a_released_data_directory_is_refused_without_its_state_machine(stored: Path) -> None:
+def test_a_released_cluster_without_a_product_of_its_own_shows_this_version(release: str, tmp_path: Path) -> None:
+    with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
+        eventually(lambda: node.status()["members"][0]["product"] == OWN_PRODUCT, SECONDS, "the version is reported")
+
+
+def test_a_released_data_directory_is_refused_without_its_state_machine(stored: Path, machines: list[Counter]) -> None:
     with pytest.raises(DataVersion, match="'counter'"):
-        Node.open(stored / "data", product=PRODUCT)
-    with opened(stored / "data") as node:
+        opened(stored / "data", machines[1:])
+    with opened(stored / "data", machines) as node:
         assert node.propose("counter", "apples", deadline=SECONDS) == 3
 
 
-def test_a_released_backup_is_restored_whole(stored: Path, expected: dict[str, Any]) -> None:
+def test_a_released_backup_is_restored_whole(stored: Path, machines: list[Counter], expected: dict[str, Any]) -> None:
     listen, file = ("127.0.0.1", free_ports(1)[0]), stored / "state.backup"
-    raftcluster.restore(stored / "new", file, node="mx1", listen=listen, product=PRODUCT, machines=[Counter()])
-    with opened(stored / "new") as node:
+    raftcluster.restore(stored / "new", file, node="mx1", listen=listen, product=PRODUCT, machines=machines)
+    with opened(stored / "new", machines) as node:
         kept = {name: value for name, value in expected.items() if name not in NOT_IN_BACKUPS}
         assert missing(kept, read(node)) == {}
-        check_decisions(node)
+        check_decisions(node, expected)
 
 
-def test_a_released_data_directory_opens_in_any_year(stored: Path) -> None:
-    with opened(stored / "data") as node:
+def test_a_released_data_directory_opens_in_any_year(stored: Path, machines: list[Counter]) -> None:
+    with opened(stored / "data", machines) as node:
         eventually(lambda: node.certs.show().certificates[0].days_left > 0, SECONDS, "a valid certificate")
         assert node.config.get("antispam/threshold") == 6.5

@@ -1,12 +1,15 @@
-"""Programs written against the released version find every name, parameter, field, command and option that they use."""
+"""Programs written against a release find every name, parameter, field, command and option that they use."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from tests.released.releases import RELEASES
 from tests.released.surface import Surface, recorded, surface
 
 
@@ -74,18 +77,31 @@ def _parameters(words: list[str]) -> dict[str, tuple[int | None, str | None]]:
     return found
 
 
-CORRECTED = [
-    "raftcluster.Node.__init__: features=... by default, and now None",  # Both mean that none are named.
-    "raftcluster.Worker.__init__: patience=10.0 by default, and now None",
-    "raftcluster.Worker.__init__: timeout=120.0 by default, and now None",
-]
+CORRECTED = {
+    "920e69e": [
+        "raftcluster.Node.__init__: features=... by default, and now None",  # Both mean that none are named.
+        "raftcluster.Worker.__init__: patience=10.0 by default, and now None",
+        "raftcluster.Worker.__init__: timeout=120.0 by default, and now None",
+    ]
+}
 """Under the worker's defaults a call took longer than its deadline. Now both are as long as that."""
 
 
-def test_everything_that_was_released_is_there() -> None:
-    released = recorded()
+def without_version(found: Surface) -> Surface:
+    """The default `product` is that of the running version; members compare only its name."""
+    return dict(json.loads(re.sub(r"product='raftcluster/[^']+'", "product='raftcluster'", json.dumps(found))))
+
+
+@pytest.fixture(scope="module")
+def present() -> Surface:
+    return without_version(surface())
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_everything_that_was_released_is_there(release: str, present: Surface) -> None:
+    released = without_version(recorded(release))
     assert len(released) > 1000
-    assert differences(released, surface()) == CORRECTED
+    assert differences(released, present) == CORRECTED.get(release, [])
 
 
 CALL = {"f": {"call": ["a", "b=1", "*", "c=None"]}}

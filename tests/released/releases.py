@@ -1,0 +1,42 @@
+"""The releases, the files that each has recorded, and its installation from the history of this checkout."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.checkout import ROOT
+
+RELEASES = (
+    "920e69e",
+    "5124d0b",
+)
+"""Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
+
+
+def recorded_file(release: str, name: str) -> Path:
+    """The place of a file that this release has made."""
+    return Path(__file__).parent / release / name
+
+
+def install(release: str, folder: Path) -> Path:
+    """Install it in place, without the C extension, in `folder`: the PYTHONPATH of a program that is to run under it."""
+    command = ["git", "-c", "safe.directory=*", "archive", release]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    assert archive.returncode == 0, (
+        f"the release {release} is not in the history of {ROOT} ({archive.stderr.decode().strip()}): "
+        "use a full clone, or git fetch --unshallow"
+    )
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    # Without metadata of its own, it would find the version and the entry points of this checkout.
+    command = [sys.executable, "-c", "import setuptools; setuptools.setup()", "--quiet", "egg_info"]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return folder
+
+
+def environment(installed: Path) -> dict[str, str]:
+    """That of a program which runs under the version in this folder, and looks up no names."""
+    return {**os.environ, "PYTHONPATH": str(installed), "RAFTCLUSTER_NAMESERVERS": "none"}
