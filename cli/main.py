@@ -95,8 +95,8 @@ def version() -> None:
     """Print the versions that a bug report needs."""
     from importlib.metadata import version as installed  # no other command needs it
 
-    packages = ("raftcluster", "lmdb", "cryptography", "msgpack", "click")
-    found = {name: installed(name) for name in packages}
+    packages = ("lmdb", "cryptography", "msgpack", "click")
+    found = {"raftcluster": raftcluster.__version__} | {name: installed(name) for name in packages}
     found |= {"pysyncobj": raftcluster.ENGINE_VERSION, "python": platform.python_version()}
     found["extension"] = raftcluster.EXTENSION_STATE
     pushed = raftcluster.installed_artefact()

@@ -41,6 +41,7 @@ from raftcluster.host import Consistency, Host
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.migration import Migration
 from raftcluster.status import ClusterOverview, NodeStatus
+from raftcluster.version import VERSION
 
 if TYPE_CHECKING:
     from raftcluster.apis.config.api import Config
@@ -202,6 +203,8 @@ __all__ = [
     "verify_config",
     "write_bundle",
 ]
+
+__version__: Final = VERSION
 
 former_names.register()
 

@@ -11,9 +11,10 @@ from typing import Final, Literal, NamedTuple, Protocol, TypeVar
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.machine import ReadTables
+from raftcluster.version import VERSION
 
-PRODUCT: Final = "raftcluster/0.1"
-"""Name and version of the product unless another program embeds the node."""
+PRODUCT: Final = f"raftcluster/{VERSION}"
+"""Name and version of the product unless another program embeds the node. Members compare only the name."""
 
 Consistency = Literal["local", "linearizable"] | float
 """`local`: what this node has applied. `linearizable`: everything acknowledged anywhere before the call. A number: what was

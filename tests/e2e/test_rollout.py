@@ -12,14 +12,15 @@ from typing import Any
 
 import pytest
 
-from raftcluster import host
+from raftcluster.version import VERSION
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, Site, bare, changed, traces
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
-NEWER = "raftcluster/0.2"
+NEWER_VERSION = "99.0"
+NEWER = f"raftcluster/{NEWER_VERSION}"
 POLICY_PORT = 10023
 DELAY_SECONDS = 3
 PER_SECOND = 60.0
@@ -110,7 +111,7 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         assert [running(site, number) for number in (0, 1)] == [before, before]
 
         # The next release, the leader last.
-        newer = changed(artefact, tmp_path / "newer", "raftcluster/host.py", host.PRODUCT, NEWER)
+        newer = changed(artefact, tmp_path / "newer", "raftcluster/version.py", VERSION, NEWER_VERSION)
         leader = site.leader()
         code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
         assert code == 0, (told, said)
@@ -135,7 +136,7 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
 
 
 def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: Path) -> None:
-    newer = changed(artefact, tmp_path / "newer", "raftcluster/host.py", host.PRODUCT, NEWER)
+    newer = changed(artefact, tmp_path / "newer", "raftcluster/version.py", VERSION, NEWER_VERSION)
     seed = random.SystemRandom().randrange(2**32)
     with bare(tmp_path, 3, 3) as site:
         before = {machine.name: traces(machine) for machine in site.machines}

@@ -12,6 +12,7 @@ import pytest
 
 from raftcluster import host
 from raftcluster.errors import DataVersion, Rejected
+from raftcluster.version import VERSION
 from tests.rollover.load import Load
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
@@ -19,7 +20,8 @@ from tests.support.served import SECONDS, Cluster, Patient, Served
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-NEWER = "raftcluster/0.2"
+NEWER_VERSION = "99.0"
+NEWER = f"raftcluster/{NEWER_VERSION}"
 FEATURE = "testing.next"
 PER_SECOND = 100.0
 
@@ -30,7 +32,7 @@ def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("newer")
     shutil.copytree(ROOT / "raftcluster", root / "raftcluster", ignore=shutil.ignore_patterns("__pycache__"))
     for name, old, new in (
-        ("host.py", f'"{host.PRODUCT}"', f'"{NEWER}"'),
+        ("version.py", VERSION, NEWER_VERSION),
         ("lifecycle/builtin_machines.py", "Sequence[str]] = (", f'Sequence[str]] = ("{FEATURE}", '),
     ):
         file = root / "raftcluster" / name

@@ -17,6 +17,7 @@ import psutil
 import raftcluster
 from raftcluster import limits
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.host import PRODUCT
 from raftcluster.server.client import Client
 from tests.support.checkout import ROOT
 from tests.support.children import Child
@@ -27,7 +28,6 @@ T = TypeVar("T")
 
 SECONDS = 60.0
 NEAR_ENTRIES = 50
-PRODUCT = "raftcluster/0.1"
 PREPARED = (
     "import sys, raftcluster.cli.serve, raftcluster.server.service, raftcluster.cli.main as cli; "
     "print('ready', flush=True); sys.stdin.readline(); cli.main(prog_name='raftcluster')"

@@ -11,7 +11,6 @@ import os
 import threading
 import time
 from collections.abc import Iterator, Mapping
-from importlib.metadata import version as installed
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +26,7 @@ from raftcluster.records.maillog.formats import Device
 from raftcluster.records.maillog.settings import PREFIX, MailLogSettings
 from raftcluster.records.maillog.writer import MailLogWriter
 from raftcluster.status import MailLogStatus
+from raftcluster.version import VERSION
 
 log = logging.getLogger("raftcluster.maillog")
 
@@ -40,7 +40,7 @@ class MailLog:
         self._local = local
         self._pid = os.getpid()
         name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
-        self._device = Device(name, node_id, cluster, cluster_id, installed("raftcluster"))
+        self._device = Device(name, node_id, cluster, cluster_id, VERSION)
         self._lock = threading.Lock()
         """Guards changes of the settings, and `close`."""
         self._writer: MailLogWriter | None = None
