@@ -11,7 +11,17 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.cluster import node_options
-from raftcluster.cli.common import Command, Commands, Context, Duration, author, confirmed, progress, reason_option
+from raftcluster.cli.common import (
+    Command,
+    Commands,
+    Duration,
+    author,
+    confirmed,
+    control,
+    data_directory,
+    progress,
+    reason_option,
+)
 
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 
@@ -35,14 +45,13 @@ def backup() -> None:
 @backup.command()
 @file_argument
 @click.option("--local", is_flag=True, help="Write what this node has applied. Works without a quorum.")
-@click.pass_obj
-def write(obj: Context, file: Path, local: bool) -> None:
+def write(file: Path, local: bool) -> None:
     """Write the replicated state to the new FILE.
 
     The cluster runs on meanwhile. The file holds configuration, greylist and members, but no private keys. Only its
     owner can read it.
     """
-    output.result(obj.client.backup(file.absolute(), local=local), _show_summary)
+    output.result(control().backup(file.absolute(), local=local), _show_summary)
 
 
 @backup.command()
@@ -57,20 +66,19 @@ def verify(file: Path) -> None:
 @click.option("--every", type=Duration(), help="Time between two backups.", show_default="as before, or 1d")
 @click.option("--keep", type=int, help="Number of backups that are kept.", show_default="as before, or 7")
 @click.option("--off", is_flag=True, help="End the schedule. The files stay.")
-@click.pass_obj
-def schedule(obj: Context, folder: Path | None, every: float | None, keep: int | None, off: bool) -> None:
+def schedule(folder: Path | None, every: float | None, keep: int | None, off: bool) -> None:
     """Have this node write backups to FOLDER regularly. Without arguments, show the schedule and its files."""
     given: dict[str, Any] = {"folder": folder and str(folder.absolute()), "every": every, "keep": keep}
     changes = {name: value for name, value in given.items() if value is not None}
     if off and changes:
         raise click.UsageError("--off takes no FOLDER, --every or --keep")
     if off:
-        obj.client.backups.cancel()
-    found = obj.client.backups.status()
+        control().backups.cancel()
+    found = control().backups.status()
     if changes and not (found or folder):
         raise click.UsageError("there is no schedule yet: name a FOLDER")
     if changes:
-        found = obj.client.backups.schedule(**{name: found[name] for name in given if found} | changes)
+        found = control().backups.schedule(**{name: found[name] for name in given if found} | changes)
     output.result(found, _show_schedule if found else "this node writes no backups by schedule")
 
 
@@ -88,19 +96,18 @@ def _show_summary(found: dict[str, Any]) -> None:
 @node_options
 @click.option("--name", help="Name of the new cluster.", show_default="that of the old one")
 @reason_option
-@click.pass_obj
-def restore(obj: Context, file: Path, new: dict[str, Any], name: str | None, reason: str) -> None:
+def restore(file: Path, new: dict[str, Any], name: str | None, reason: str) -> None:
     """Create a cluster with the state in the backup FILE.
 
     This host is its only node; start it with `raftcluster serve`. The cluster has a new id and new certificates:
     the other hosts have to join it.
     """
     done = raftcluster.restore(
-        obj.directory, file, cluster=name, reason=reason, author=author(), progress=progress, **new
+        data_directory(), file, cluster=name, reason=reason, author=author(), progress=progress, **new
     )
     text = (
-        f"created cluster {done.cluster} ({done.cluster_id}) in {obj.directory} from log entry {done.backup.index} of the "
-        f"backup; start it with: raftcluster -C {obj.directory} serve"
+        f"created cluster {done.cluster} ({done.cluster_id}) in {data_directory()} from log entry {done.backup.index} of the "
+        f"backup; start it with: raftcluster -C {data_directory()} serve"
     )
     output.result(asdict(done), text)
 
@@ -110,23 +117,22 @@ def restore(obj: Context, file: Path, new: dict[str, Any], name: str | None, rea
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
 @click.option("--force", is_flag=True, help="Recover although a majority is up. This leaves two clusters.")
 @reason_option
-@click.pass_obj
-def recover(obj: Context, is_preview: bool, confirm: str | None, force: bool, reason: str) -> None:
+def recover(is_preview: bool, confirm: str | None, force: bool, reason: str) -> None:
     """Make this node a new cluster after the loss of a majority.
 
     The node must be stopped, and the majority of the voters lost for good. Compare `recover --preview` on all
     survivors first. They have to join the new cluster.
     """
     if is_preview or (confirm is None and not output.is_json()):
-        output.result(asdict(raftcluster.backup.preview(obj.directory)), output.document)
+        output.result(asdict(raftcluster.backup.preview(data_directory())), output.document)
     if is_preview:
         return
     done = raftcluster.backup.recover(
-        obj.directory, confirm=confirmed(confirm), force=force, reason=reason, author=author()
+        data_directory(), confirm=confirmed(confirm), force=force, reason=reason, author=author()
     )
     begun = (
         f"{done.node} is the only node of the new cluster {done.cluster} ({done.cluster_id}, certificate generation "
-        f"{done.generation}); start it with: raftcluster -C {obj.directory} serve"
+        f"{done.generation}); start it with: raftcluster -C {data_directory()} serve"
     )
     others = [
         f"{name} has to join again, with an empty data directory: raftcluster invite {name}" for name in done.removed

@@ -12,8 +12,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.cluster import node_options, realm_option
-from raftcluster.cli.common import Commands, Context, author, json_option, progress, reason_option
+from raftcluster.cli.cluster import node_options, realm_option, show_joined
+from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.errors import Unavailable
 
 folder_argument = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
@@ -32,11 +32,10 @@ def certs(ctx: click.Context) -> None:
 
 
 @certs.command()
-@click.pass_obj
-def show(obj: Context) -> None:
+def show() -> None:
     """Show certificate generations, fingerprints and expiry."""
     output.result(
-        obj.client.certs.show(),
+        control().certs.show(),
         lambda found: output.document({name: each for name, each in found.items() if name not in ("root", "pending")}),
     )
 
@@ -48,18 +47,17 @@ def show(obj: Context) -> None:
 )
 @click.option("--no-wait", is_flag=True, help="Return at once; `certs` shows the progress.")
 @reason_option
-@click.pass_obj
-def rotate(obj: Context, abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) -> None:
+def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) -> None:
     """Renew the root certificate and the keys of all nodes.
 
     The cluster runs on meanwhile.
     """
     if abort:
-        number = obj.client.certs.abort(reason=reason, author=author())
+        number = control().certs.abort(reason=reason, author=author())
     else:
-        number = obj.client.certs.rotate(exclude=exclude, reason=reason, author=author())
+        number = control().certs.rotate(exclude=exclude, reason=reason, author=author())
         if not no_wait:
-            _wait(obj.client.certs, number)
+            _wait(control().certs, number)
     state = "given up" if abort else "begun" if no_wait else "in force"
     output.result({"generation": number, "state": state}, f"generation {number}: {state}")
 
@@ -84,10 +82,9 @@ def _wait(certificates: Any, number: int) -> None:
 
 
 @certs.command()
-@click.pass_obj
-def verify(obj: Context) -> None:
+def verify() -> None:
     """Check the certificates and keys in the data directory. The node need not run."""
-    report = raftcluster.verify_certificates(obj.directory)
+    report = raftcluster.verify_certificates(data_directory())
     output.result(asdict(report), output.facts)
     if report.problems:
         raise raftcluster.Rejected(f"{len(report.problems)} problems: {'; '.join(report.problems)}")
@@ -97,10 +94,9 @@ def verify(obj: Context) -> None:
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @node_options
 @realm_option
-@click.pass_obj
-def request(obj: Context, file: Path, new: dict[str, Any], realm: str | None) -> None:
+def request(file: Path, new: dict[str, Any], realm: str | None) -> None:
     """Join by files, step 1: write this new host's request to FILE. Its key is created; copy FILE to a member."""
-    made = raftcluster.request_certificate(obj.directory, file, realm=realm, **new)
+    made = raftcluster.request_certificate(data_directory(), file, realm=realm, **new)
     output.result(
         {"node_id": made.node_id, "name": made.name, "file": str(file)},
         f"on a member run: raftcluster certs export --request {file} DIR",
@@ -113,10 +109,9 @@ def request(obj: Context, file: Path, new: dict[str, Any], realm: str | None) ->
 )
 @folder_argument
 @reason_option
-@click.pass_obj
-def export(obj: Context, file: Path, folder: Path, reason: str) -> None:
+def export(file: Path, folder: Path, reason: str) -> None:
     """Join by files, step 2: on a member, admit the host. Its certificates are written to DIR; copy DIR to the host."""
-    bundle = obj.client.certs.export(file.read_bytes(), reason=reason, author=author())
+    bundle = control().certs.export(file.read_bytes(), reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)
     output.result(
         {"folder": str(folder), "generation": bundle["generation"]},
@@ -126,10 +121,6 @@ def export(obj: Context, file: Path, folder: Path, reason: str) -> None:
 
 @certs.command("import")
 @folder_argument
-@click.pass_obj
-def import_(obj: Context, folder: Path) -> None:
+def import_(folder: Path) -> None:
     """Join by files, step 3: on the new host, read DIR. Then start the node with `raftcluster serve`."""
-    joined = raftcluster.import_bundle(obj.directory, folder)
-    output.result(
-        asdict(joined), f"joined {joined.cluster}; start this node with: raftcluster -C {obj.directory} serve"
-    )
+    show_joined(raftcluster.import_bundle(data_directory(), folder))

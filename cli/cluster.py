@@ -16,9 +16,10 @@ from raftcluster.cli import output
 from raftcluster.cli.common import (
     Address,
     Command,
-    Context,
     F,
     author,
+    control,
+    data_directory,
     lab_option,
     options,
     progress,
@@ -76,21 +77,27 @@ def node_options(command: F) -> F:
     )(collected)  # type: ignore[return-value]
 
 
+def show_joined(joined: Any) -> None:
+    """Print the result of a join."""
+    output.result(
+        asdict(joined), f"joined {joined.cluster}; start this node with: raftcluster -C {data_directory()} serve"
+    )
+
+
 @click.command(cls=Command)
 @click.option("--name", required=True, help="Name of the cluster.")
 @node_options
 @lab_option
 @realm_option
 @reason_option
-@click.pass_obj
-def init(obj: Context, name: str, new: dict[str, Any], lab: bool, realm: str | None, reason: str) -> None:
+def init(name: str, new: dict[str, Any], lab: bool, realm: str | None, reason: str) -> None:
     """Create a cluster with this host as its only node. Start it with `raftcluster serve`."""
     cluster_id = raftcluster.init(
-        obj.directory, cluster=name, lab=lab, realm=realm, reason=reason, author=author(), progress=progress, **new
+        data_directory(), cluster=name, lab=lab, realm=realm, reason=reason, author=author(), progress=progress, **new
     )
     output.result(
         {"cluster": name, "cluster_id": cluster_id, "node": new["node"]},
-        f"created cluster {name} in {obj.directory}; start it with: raftcluster -C {obj.directory} serve",
+        f"created cluster {name} in {data_directory()}; start it with: raftcluster -C {data_directory()} serve",
     )
 
 
@@ -100,27 +107,12 @@ def init(obj: Context, name: str, new: dict[str, Any], lab: bool, realm: str | N
 @click.option("--arbiter", is_flag=True, help="Only vote: run no policy server, and pass leadership on.")
 @realm_option
 @reason_option
-@click.pass_obj
-def join(
-    obj: Context, address: tuple[str, int], new: dict[str, Any], arbiter: bool, realm: str | None, reason: str
-) -> None:
+def join(new: dict[str, Any], **given: Any) -> None:
     """Join a cluster through its member at ADDRESS (HOST:PORT). Start the node with `raftcluster serve`.
 
     The token of `raftcluster invite` is read from standard input, or prompted for at a terminal.
     """
-    joined = raftcluster.join(
-        obj.directory,
-        address=address,
-        token=read_token(),
-        arbiter=arbiter,
-        realm=realm,
-        reason=reason,
-        progress=progress,
-        **new,
-    )
-    output.result(
-        asdict(joined), f"joined {joined.cluster}; start this node with: raftcluster -C {obj.directory} serve"
-    )
+    show_joined(raftcluster.join(data_directory(), token=read_token(), progress=progress, **new, **given))
 
 
 @click.command(cls=Command)
@@ -130,8 +122,7 @@ def join(
 )
 @click.option("--node", help="Present name of this node, if it was renamed and its data does not know.")
 @reason_option
-@click.pass_obj
-def rejoin(obj: Context, address: tuple[str, int] | None, has_token: bool, node: str | None, reason: str) -> None:
+def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, reason: str) -> None:
     """Set this node's data aside and join the cluster again.
 
     For a stopped node that was rolled back, differs from the others or is damaged. It keeps its name, addresses, local
@@ -139,36 +130,36 @@ def rejoin(obj: Context, address: tuple[str, int] | None, has_token: bool, node:
     If it was interrupted, run it again.
     """
     token = read_token() if has_token else None
-    done = raftcluster.rejoin(obj.directory, address=address, token=token, node=node, reason=reason, progress=progress)
+    done = raftcluster.rejoin(
+        data_directory(), address=address, token=token, node=node, reason=reason, progress=progress
+    )
     output.result(
         asdict(done),
-        f"{done.node} has rejoined {done.cluster}; start it with: raftcluster -C {obj.directory} serve\n"
+        f"{done.node} has rejoined {done.cluster}; start it with: raftcluster -C {data_directory()} serve\n"
         f"its old data is in {done.former_data}",
     )
 
 
 @click.command(cls=Command)
 @click.option("--watch", is_flag=True, help="Refresh every second until interrupted.")
-@click.pass_obj
-def status(obj: Context, watch: bool) -> None:
+def status(watch: bool) -> None:
     """Show this node, the leader and the state of each member. Works without a quorum."""
     if watch and sys.stdout.isatty() and not output.is_json():
-        watch_screen(str(obj.directory / "control.sock"))
+        watch_screen()
         return
     if watch:
         until_interrupted()
-    for found in obj.client.watch_status() if watch else [obj.client.status()]:
+    for found in control().watch_status() if watch else [control().status()]:
         output.result(found, _show_status)
 
 
 @click.command(cls=Command)
 @click.argument("node", required=False)
 @reason_option
-@click.pass_obj
-def transfer(obj: Context, node: str | None, reason: str) -> None:
+def transfer(node: str | None, reason: str) -> None:
     """Transfer leadership to another voter. NODE is a name or id; the default is the voter with the newest log."""
-    leader = obj.client.transfer(node, reason=reason, author=author())
-    name = next((each["name"] for each in obj.client.members.list() if each["node_id"] == leader), leader)
+    leader = control().transfer(node, reason=reason, author=author())
+    name = next((each["name"] for each in control().members.list() if each["node_id"] == leader), leader)
     output.result({"leader": leader, "name": name}, f"{name} is the leader")
 
 

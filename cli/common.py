@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -27,16 +26,15 @@ DIRECTORY = "/var/lib/raftcluster"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@dataclass(frozen=True)
-class Context:
-    """The object that click passes to each command."""
+def data_directory() -> Path:
+    """The directory that the current command was given with -C."""
+    return Path(click.get_current_context().obj)
 
-    directory: Path
 
-    @property
-    def client(self) -> Client:
-        """The node that runs in this directory. Nothing is connected before the first call."""
-        return Client(self.directory / "control.sock")
+def control(timeout: float | None = None) -> Client:
+    """The client of the node that runs there. Nothing is connected before the first call."""
+    path = data_directory() / "control.sock"
+    return Client(path) if timeout is None else Client(path, timeout=timeout)
 
 
 def _note_json(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
@@ -71,13 +69,13 @@ class Commands(click.Group):
             error.remedy = error.remedy.replace(SAME_ID, "the change may have been made: check before you repeat it")
             if output.is_json():
                 output.as_json({"error": error.as_dict()})
-            fail(ctx, error)
+            fail(error)
 
 
-def fail(ctx: click.Context, error: RaftclusterError) -> None:
+def fail(error: RaftclusterError) -> None:
     """Print the error on one line and exit with its code."""
     click.echo(f"error: {' '.join(str(error).split())}", err=True)
-    ctx.exit(error.exit_code)
+    click.get_current_context().exit(error.exit_code)
 
 
 # ---- types of arguments

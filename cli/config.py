@@ -12,14 +12,7 @@ import click
 import raftcluster
 from raftcluster.arguments import plain_name, to_text
 from raftcluster.cli import output
-from raftcluster.cli.common import (
-    Commands,
-    Context,
-    Time,
-    author,
-    reason_option,
-    until_interrupted,
-)
+from raftcluster.cli.common import Commands, Time, author, control, data_directory, reason_option, until_interrupted
 from raftcluster.errors import RaftclusterError
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
@@ -51,8 +44,8 @@ class Moment(Time):
         return int(text) if text.isascii() and text.isdigit() else super().convert(value, param, ctx)
 
 
-def _revision(obj: Context, moment: float) -> int:
-    return moment if isinstance(moment, int) else obj.client.config.revision_at(moment)
+def _revision(moment: float) -> int:
+    return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
 def _text(entry: dict[str, Any] | None) -> str:
@@ -70,16 +63,15 @@ def config() -> None:
     "--node", metavar="NAME", type=plain_name, help="Show the value on the node NAME.", show_default="this node"
 )
 @click.option("--cluster", is_flag=True, help="Show the cluster's value, ignoring overrides of nodes.")
-@click.pass_obj
-def get(obj: Context, key: str, node: str | None, cluster: bool) -> None:
+def get(key: str, node: str | None, cluster: bool) -> None:
     """Print the value of KEY.
 
     With --json its revision, author and reason are printed too. The exit code is 1 if the key is not set.
     """
     if key.startswith("local/"):
-        found = {"key": key, "value": obj.client.config.get(key)} if key in obj.client.config.keys(key) else None
+        found = {"key": key, "value": control().config.get(key)} if key in control().config.keys(key) else None
     else:
-        found = obj.client.config.entry(key) if cluster else obj.client.config.effective(key, node)
+        found = control().config.entry(key) if cluster else control().config.effective(key, node)
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = found["value"]
@@ -97,9 +89,7 @@ def get(obj: Context, key: str, node: str | None, cluster: bool) -> None:
 @node_option
 @local_option
 @reason_option
-@click.pass_obj
 def set_(
-    obj: Context,
     key: str,
     value: str | None,
     file: BinaryIO | None,
@@ -119,10 +109,10 @@ def set_(
     given = str(value) if file is None else _read(file, name, is_verbatim=text)
     parsed = given if text else _parse(given, name)
     if is_local:
-        obj.client.config.set_local(key, parsed)
+        control().config.set_local(key, parsed)
         output.result({"key": key}, f"{key} set on this node")
         return
-    revision = obj.client.config.set(
+    revision = control().config.set(
         key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
     )
     output.result({"key": key, "revision": revision}, f"{key} set at revision {revision}")
@@ -161,35 +151,32 @@ def _parse(text: str, name: str) -> Any:
 @node_option
 @local_option
 @reason_option
-@click.pass_obj
-def delete(obj: Context, key: str, node: str | None, is_local: bool, reason: str) -> None:
+def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
     """Unset KEY on every node. Its history remains."""
     if is_local:
-        obj.client.config.delete_local(key)
+        control().config.delete_local(key)
         output.result({"key": key}, f"{key} unset on this node")
         return
-    revision = obj.client.config.delete(key, node=node, reason=reason, author=author())
+    revision = control().config.delete(key, node=node, reason=reason, author=author())
     output.result({"key": key, "revision": revision}, f"{key} unset at revision {revision}")
 
 
 @config.command()
 @click.argument("key")
-@click.pass_obj
-def history(obj: Context, key: str) -> None:
+def history(key: str) -> None:
     """Show all stored versions of KEY."""
-    output.result(obj.client.config.history(key), output.records("revision", "time", "value", "author", "reason"))
+    output.result(control().config.history(key), output.records("revision", "time", "value", "author", "reason"))
 
 
 @config.command()
 @prefix_argument
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
 @click.option("--before", type=int, help="Only changes at revisions below this one.")
-@click.pass_obj
-def log(obj: Context, prefix: str, limit: int, before: int | None) -> None:
+def log(prefix: str, limit: int, before: int | None) -> None:
     """Show the latest changes of keys that begin with PREFIX."""
     columns = ("revision", "time", "author", "node", "key", "value", "reason")
     output.result(
-        obj.client.config.log(prefix, limit=limit, before=before),
+        control().config.log(prefix, limit=limit, before=before),
         lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]),
     )
 
@@ -197,11 +184,10 @@ def log(obj: Context, prefix: str, limit: int, before: int | None) -> None:
 @config.command()
 @click.argument("moment", type=Moment())
 @prefix_argument
-@click.pass_obj
-def at(obj: Context, moment: float, prefix: str) -> None:
+def at(moment: float, prefix: str) -> None:
     """Show the configuration as it was at MOMENT. It is a revision or a local time, PREFIX the beginning of keys."""
     output.result(
-        obj.client.config.at(_revision(obj, moment), prefix),
+        control().config.at(_revision(moment), prefix),
         lambda found: output.table(
             ("key", "value", "revision"), [[key, _text(each), each["revision"]] for key, each in found.items()]
         ),
@@ -212,12 +198,11 @@ def at(obj: Context, moment: float, prefix: str) -> None:
 @click.argument("first", type=Moment())
 @click.argument("second", type=Moment(), required=False)
 @prefix_option
-@click.pass_obj
-def diff(obj: Context, first: float, second: float | None, prefix: str) -> None:
+def diff(first: float, second: float | None, prefix: str) -> None:
     """Show the values that differ between two moments. Each is a revision or a local time; SECOND defaults to now."""
-    until = None if second is None else _revision(obj, second)
+    until = None if second is None else _revision(second)
     output.result(
-        obj.client.config.diff(_revision(obj, first), until, prefix),
+        control().config.diff(_revision(first), until, prefix),
         lambda found: output.table(
             ("key", "before", "after"), [[each["key"], _text(each["before"]), _text(each["after"])] for each in found]
         ),
@@ -228,10 +213,9 @@ def diff(obj: Context, first: float, second: float | None, prefix: str) -> None:
 @click.argument("moment", type=Moment())
 @prefix_option
 @reason_option
-@click.pass_obj
-def rollback(obj: Context, moment: float, prefix: str, reason: str) -> None:
+def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. It is a revision or a local time. All keys change at once."""
-    revision = obj.client.config.rollback(_revision(obj, moment), prefix, reason=reason, author=author())
+    revision = control().config.rollback(_revision(moment), prefix, reason=reason, author=author())
     output.result(
         {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
     )
@@ -239,29 +223,26 @@ def rollback(obj: Context, moment: float, prefix: str, reason: str) -> None:
 
 @config.command()
 @click.option("--offline", is_flag=True, help="Read the data directory of a stopped node.")
-@click.pass_obj
-def verify(obj: Context, offline: bool) -> None:
+def verify(offline: bool) -> None:
     """Verify the hash chain over all changes. Its latest digest is printed.
 
     All nodes at the same revision have the same digest. A digest that you have noted proves later that nothing
     before it was altered. If the chain is broken, the exit code is 14 and the first wrong revision is named.
     """
-    found = raftcluster.verify_config(obj.directory)._asdict() if offline else obj.client.config.verify()
+    found = raftcluster.verify_config(data_directory())._asdict() if offline else control().config.verify()
     if found["bad"] is not None:
         raise raftcluster.Damaged(f"revision {found['bad']}: {found['reason']}", subject="config")
     output.result(found, f"revisions {found['first']} to {found['last']} are intact\ndigest {found['digest']}")
 
 
 @config.command()
-@click.pass_obj
-def applied(obj: Context) -> None:
+def applied() -> None:
     """Show the revision that each node's program has applied. If it could not apply a newer one, its problem is shown."""
-    output.result(obj.client.config.reports(), output.records("node", "revision", "time", "problem"))
+    output.result(control().config.reports(), output.records("node", "revision", "time", "problem"))
 
 
 @config.command()
-@click.pass_obj
-def schema(obj: Context) -> None:
+def schema() -> None:
     """Show the registered settings of the embedding program."""
 
     def show(found: list[dict[str, Any]]) -> None:
@@ -272,25 +253,23 @@ def schema(obj: Context) -> None:
         ]
         output.table(("key", "type", "version"), rows)
 
-    output.result(obj.client.config.schemas(), show)
+    output.result(control().config.schemas(), show)
 
 
 @config.command()
 @prefix_argument
-@click.pass_obj
-def keys(obj: Context, prefix: str) -> None:
+def keys(prefix: str) -> None:
     """List the keys that begin with PREFIX. Keys below local/ are this node's."""
     output.result(
-        obj.client.config.keys(prefix), lambda found: click.echo("".join(f"{key}\n" for key in found), nl=False)
+        control().config.keys(prefix), lambda found: click.echo("".join(f"{key}\n" for key in found), nl=False)
     )
 
 
 @config.command()
 @prefix_argument
 @click.option("--since", type=int, help="Begin with the changes after this revision.")
-@click.pass_obj
-def watch(obj: Context, prefix: str, since: int | None) -> None:
+def watch(prefix: str, since: int | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that begin with PREFIX are shown."""
     until_interrupted()
-    for change in obj.client.config.watch(prefix, since):
+    for change in control().config.watch(prefix, since):
         output.result(change, f"{change['revision']}  {change['key']} = {_text(change)}")

@@ -12,7 +12,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Context, author, confirmed, progress, reason_option
+from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
 from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 
 POLL_SECONDS = 0.2
@@ -34,9 +34,7 @@ SOFTWARE_SECONDS = 20.0
     help="Tear down only this node, which was away when its cluster was destroyed; FILE is the tombstone.",
 )
 @reason_option
-@click.pass_obj
 def destroy(
-    obj: Context,
     confirm: str | None,
     every_node: bool,
     keep_software: bool,
@@ -50,25 +48,25 @@ def destroy(
     member that is down gets it from another one when it returns.
     """
     if tombstone is not None:
-        event_id = _bury(obj, tombstone.read())
-        _wait_until_removed(obj.directory)
+        event_id = _bury(tombstone.read())
+        _wait_until_removed(data_directory())
         output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
         return
     if dry_run:
-        output.result(obj.client.teardown.plan(keep_software=keep_software), _show_plan)
+        output.result(control().teardown.plan(keep_software=keep_software), _show_plan)
         return
     read_events = raftcluster.read_events  # imported now, because the program itself may be deleted meanwhile
     try:
-        event_id = obj.client.destroy(
+        event_id = control().destroy(
             confirmed(confirm), every_node=every_node, keep_software=keep_software, reason=reason, author=author()
         )
     except Rejected as error:
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
         raise
-    path = _follow(obj).get("tombstone")
-    _wait_until_removed(obj.directory)
-    missing = _unconfirmed(read_events(obj.directory), event_id)
+    path = _follow().get("tombstone")
+    _wait_until_removed(data_directory())
+    missing = _unconfirmed(read_events(data_directory()), event_id)
     lines = [f"cluster destroyed; recorded as event {event_id} on each node; the tombstone is in {path}"]
     for name in missing:
         lines += [
@@ -78,23 +76,23 @@ def destroy(
     output.result({"event_id": event_id, "missing": missing, "tombstone": path}, "\n".join(lines))
 
 
-def _bury(obj: Context, data: bytes) -> str:
+def _bury(data: bytes) -> str:
     """Tear this node down: through its process if it runs, otherwise in its directory."""
     try:
-        return str(obj.client.bury(data))
+        return str(control().bury(data))
     except NotRunning:
-        return raftcluster.bury(obj.directory, data)
+        return raftcluster.bury(data_directory(), data)
 
 
-def _follow(obj: Context) -> dict[str, Any]:
+def _follow() -> dict[str, Any]:
     """Print the progress until the node has stopped; returns its last report."""
     last: dict[str, Any] = {}
     end = time.monotonic() + TEARDOWN_SECONDS
     while time.monotonic() < end:
         try:
-            now = obj.client.teardown.progress()
+            now = control().teardown.progress()
         except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege):
-            if not (obj.directory / "control.sock").exists():
+            if not Path(control().path).exists():
                 return last
         else:
             if now != last:
@@ -103,7 +101,7 @@ def _follow(obj: Context) -> dict[str, Any]:
             last = now
         threading.Event().wait(POLL_SECONDS)
     raise Unavailable(
-        f"not finished after {TEARDOWN_SECONDS:.0f} s", subject=str(obj.directory), remedy="it continues; see status"
+        f"not finished after {TEARDOWN_SECONDS:.0f} s", subject=str(data_directory()), remedy="it continues; see status"
     )
 
 

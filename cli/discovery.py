@@ -14,7 +14,7 @@ from click.shell_completion import CompletionItem
 import raftcluster
 from raftcluster.arguments import to_text
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, F, fail, options, progress
+from raftcluster.cli.common import Command, F, data_directory, fail, options, progress
 
 source_options = options(
     click.option(
@@ -88,8 +88,9 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
             nameservers,
         )
         login = raftcluster.Login(user, ssh_port, identity, known_hosts)
-        directory = click.get_current_context().obj.directory
-        return command(*args, wanted=wanted, how={"login": login, "realm": realm, "directory": directory}, **rest)
+        return command(
+            *args, wanted=wanted, how={"login": login, "realm": realm, "directory": data_directory()}, **rest
+        )
 
     return options(
         click.argument("hosts", nargs=-1, shell_complete=_complete_host),
@@ -140,8 +141,7 @@ def discover(
 
 @click.command(cls=Command)
 @host_options
-@click.pass_context
-def add(ctx: click.Context, wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
+def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """List HOSTS with the problems that keep them from joining.
 
     Each is HOST, HOST:PORT or USER@HOST:PORT; - reads them from standard input. Nothing is changed there. The exit
@@ -150,13 +150,12 @@ def add(ctx: click.Context, wanted: raftcluster.Wanted, how: dict[str, Any]) -> 
     checked = raftcluster.browse(wanted, **how)
     output.result(checked.as_dict(), lambda _: _show_checked(checked))
     if checked.error is not None:
-        fail(ctx, checked.error)
+        fail(checked.error)
 
 
 @click.command(cls=Command)
 @host_options
-@click.pass_context
-def preflight(ctx: click.Context, wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
+def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """Check whether HOSTS can become nodes.
 
     There is one result per host and check, and a remedy for each failure. The checks cover names, SSH, privileges,
@@ -166,7 +165,7 @@ def preflight(ctx: click.Context, wanted: raftcluster.Wanted, how: dict[str, Any
     report = raftcluster.examine(wanted, **how)
     output.result(report.as_dict(), lambda _: _show_report(report))
     if report.error is not None:
-        fail(ctx, report.error)
+        fail(report.error)
 
 
 def _show_report(report: raftcluster.Report) -> None:

@@ -14,16 +14,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import (
-    Commands,
-    Context,
-    author,
-    json_or_text,
-    options,
-    pages,
-    progress,
-    reason_option,
-)
+from raftcluster.cli.common import Commands, author, control, json_or_text, options, pages, progress, reason_option
 from raftcluster.cli.greylist_exemptions import exemptions
 from raftcluster.cli.greylist_lists import lists, mail_arguments, name_option
 from raftcluster.cli.greylist_move_in import move_in
@@ -48,22 +39,20 @@ def greylist() -> None:
 @greylist.command()
 @mail_arguments
 @name_option
-@click.pass_obj
-def explain(obj: Context, client: str, sender: str, recipient: str, name: str | None) -> None:
+def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
     """Show the answer that a mail would get now, and why.
 
     CLIENT is an address. The rule that decides is shown, and the time when the mail would pass. The null sender is
     '<>' or ''. Nothing is changed.
     """
-    output.result(obj.client.greylist.explain(client, sender, recipient, client_name=name), output.document)
+    output.result(control().greylist.explain(client, sender, recipient, client_name=name), output.document)
 
 
 @greylist.command()
-@click.pass_obj
-def stats(obj: Context) -> None:
+def stats() -> None:
     """Count triplets and verdicts, in the cluster and per node."""
     output.result(
-        obj.client.greylist.stats(),
+        control().greylist.stats(),
         lambda found: output.document(
             {**found, "nodes": [{"node": node, **counts} for node, counts in found["nodes"].items()]}
         ),
@@ -73,8 +62,7 @@ def stats(obj: Context) -> None:
 @greylist.command()
 @click.argument("changes", metavar="[NAME=VALUE]...", nargs=-1)
 @reason_option
-@click.pass_obj
-def settings(obj: Context, changes: tuple[str, ...], reason: str) -> None:
+def settings(changes: tuple[str, ...], reason: str) -> None:
     """Show the settings, or change them in the whole cluster.
 
     An example of changes: `delay=4m 'text=Please wait %s s'`. Times are seconds or have units; switches take `on` and `off`;
@@ -88,25 +76,24 @@ def settings(obj: Context, changes: tuple[str, ...], reason: str) -> None:
             raise click.BadParameter(f"{change!r} is not NAME=VALUE")
         wanted[name] = _SWITCH.get(value.lower(), json_or_text(value))
     if wanted:
-        obj.client.greylist.configure(wanted, reason=reason, author=author())
-    output.result(obj.client.greylist.settings(), output.facts)
-    for warning in obj.client.status().get("warnings", ()):
+        control().greylist.configure(wanted, reason=reason, author=author())
+    output.result(control().greylist.settings(), output.facts)
+    for warning in control().status().get("warnings", ()):
         progress(f"warning: {warning}")
 
 
 @greylist.command()
 @click.argument("logs", metavar="LOG...", nargs=-1, required=True, type=click.File("rb"))
-@click.pass_obj
-def learn(obj: Context, logs: tuple[BufferedReader, ...]) -> None:
+def learn(logs: tuple[BufferedReader, ...]) -> None:
     """Learn correspondents from Postfix's log.
 
     Answers to mail that was sent with `sendmail` or by an authenticated client will not wait. A LOG may be
     compressed with gzip; `-` is standard input, which is followed until it ends.
     """
-    count = obj.client.greylist.correspondents.add([])  # An error comes now, and not with the first mail in a pipe.
+    count = control().greylist.correspondents.add([])  # An error comes now, and not with the first mail in a pipe.
     for log in logs:
         try:
-            count += obj.client.greylist.correspondents.load(GzipFile(fileobj=log) if log.name.endswith(".gz") else log)
+            count += control().greylist.correspondents.load(GzipFile(fileobj=log) if log.name.endswith(".gz") else log)
         except (BadGzipFile, EOFError, zlib.error) as error:
             raise click.BadParameter(f"{log.name} is damaged, and was read up to there: {error}") from error
     none = "no outgoing mail was found: give a log with the lines of Postfix's pickup, qmgr and smtp"
@@ -116,13 +103,12 @@ def learn(obj: Context, logs: tuple[BufferedReader, ...]) -> None:
 @greylist.command("list")
 @selection_options
 @click.option("--limit", type=click.IntRange(1), help="Maximum number of triplets.", show_default="all")
-@click.pass_obj
-def list_(obj: Context, /, limit: int | None, **selection: Any) -> None:
+def list_(limit: int | None, **selection: Any) -> None:
     """List the triplets that match all options. With --json, one per line.
 
     Triplets that change meanwhile are shown in their old or new state.
     """
-    found = pages(lambda after: obj.client.greylist.records.show(after=after, **selection), "records")
+    found = pages(lambda after: control().greylist.records.show(after=after, **selection), "records")
     if output.is_json():
         for each in islice(found, limit):
             output.as_json(each)
@@ -134,14 +120,13 @@ def list_(obj: Context, /, limit: int | None, **selection: Any) -> None:
 @greylist.command()
 @selection_options
 @reason_option
-@click.pass_obj
-def forget(obj: Context, /, reason: str, **selection: Any) -> None:
+def forget(reason: str, **selection: Any) -> None:
     """Delete the triplets that match all options, on all nodes. At least one option is required.
 
     Given only --client, its exemption earned by passed mail is deleted too. A node that is disconnected follows
     when it returns.
     """
-    found = obj.client.greylist.records.forget(author=author(), reason=reason, **selection)
+    found = control().greylist.records.forget(author=author(), reason=reason, **selection)
     output.result(found, f"{found['forgotten']} triplets forgotten: {found['named']}")
 
 
@@ -150,14 +135,13 @@ def forget(obj: Context, /, reason: str, **selection: Any) -> None:
 @click.option(
     "--format", "form", type=click.Choice(["jsonl", "csv"]), default="jsonl", show_default=True, help="Format."
 )
-@click.pass_obj
-def export(obj: Context, form: Literal["jsonl", "csv"], file: Path) -> None:
+def export(form: Literal["jsonl", "csv"], file: Path) -> None:
     """Write all triplets to the new FILE, for `import`. It ends with a checksum."""
     count = -2 if form == "jsonl" else -3  # lines that are not triplets
 
     def content() -> Iterator[bytes]:
         nonlocal count
-        for line in obj.client.greylist.records.export(form):
+        for line in control().greylist.records.export(form):
             count += 1
             yield line.encode("utf-8", "surrogateescape")
 
@@ -169,14 +153,13 @@ def export(obj: Context, form: Literal["jsonl", "csv"], file: Path) -> None:
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--strict", is_flag=True, help="Import nothing if the file was changed or cut.")
 @reason_option
-@click.pass_obj
-def import_(obj: Context, file: Path, strict: bool, reason: str) -> None:
+def import_(file: Path, strict: bool, reason: str) -> None:
     """Merge the triplets in FILE into the greylist.
 
     FILE was written by `export`. Importing it twice is harmless. If it was edited or cut, the whole
     records are taken, and warnings name the other lines.
     """
-    found = obj.client.greylist.records.load(file, author=author(), reason=reason, strict=strict)
+    found = control().greylist.records.load(file, author=author(), reason=reason, strict=strict)
     output.result(found, lambda _: output.facts({name: found[name] for name in found if name != "warnings"}))
     for warning in found.get("warnings", ()):
         progress(f"warning: {output.text(warning)}")

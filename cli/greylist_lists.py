@@ -13,9 +13,9 @@ import click
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
-    Context,
     Duration,
     author,
+    control,
     options,
     pages,
     progress,
@@ -63,17 +63,7 @@ def lists() -> None:
 @click.option("--expires", type=Duration(), help="Time until the entry expires.", show_default="never")
 @click.option("--replace", is_flag=True, help="Replace an existing entry for this pattern.")
 @reason_option
-@click.pass_obj
-def add(
-    obj: Context,
-    effect: str,
-    kind: str,
-    pattern: str,
-    comment: str,
-    expires: float | None,
-    replace: bool,
-    reason: str,
-) -> None:
+def add(expires: float | None, **entry: Any) -> None:
     """Add an entry on all nodes.
 
     Example: `add allow client 192.0.2.0/24 --comment 'our backup MX' --expires 30d`.
@@ -81,19 +71,16 @@ def add(
     `postmaster@` is that address at every domain, `/.../` a regular expression, the client `*` everybody, and the
     client name `unknown` a client without a verified name.
     """
-    revision = obj.client.greylist.lists.add(
-        effect, kind, pattern, comment=comment, author=author(), reason=reason, lifetime=expires, replace=replace
-    )
+    revision = control().greylist.lists.add(author=author(), lifetime=expires, **entry)
     output.result({"revision": revision}, f"added; the lists are at revision {revision}")
 
 
 @lists.command()
 @entry_arguments
 @reason_option
-@click.pass_obj
-def remove(obj: Context, effect: str, kind: str, pattern: str, reason: str) -> None:
+def remove(effect: str, kind: str, pattern: str, reason: str) -> None:
     """Remove an entry on all nodes."""
-    revision = obj.client.greylist.lists.remove(effect, kind, pattern, author=author(), reason=reason)
+    revision = control().greylist.lists.remove(effect, kind, pattern, author=author(), reason=reason)
     output.result({"revision": revision}, f"removed; the lists are at revision {revision}")
 
 
@@ -115,8 +102,7 @@ def remove(obj: Context, effect: str, kind: str, pattern: str, reason: str) -> N
 @click.option("--watch", is_flag=True, help="Keep running, and repeat --sync whenever a file has changed.")
 @click.option("--dry-run", is_flag=True, help="Report, and change nothing.")
 @reason_option
-@click.pass_obj
-def import_(obj: Context, /, paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
+def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
 
     FILE is a list of postgrey or sqlgrey, a list of networks, or a Postfix table. Each is one change on all nodes.
@@ -126,7 +112,7 @@ def import_(obj: Context, /, paths: tuple[Path, ...], sync: bool, watch: bool, *
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
 
     def load(path: Path) -> None:
-        report = obj.client.greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+        report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
         output.result(report, partial(_show_import, how["dry_run"]))
 
     imported = {path: _stamp(path) for path in paths}
@@ -181,29 +167,26 @@ def _stamp(path: Path) -> object:
 
 
 @lists.command()
-@click.pass_obj
-def files(obj: Context) -> None:
+def files() -> None:
     """List the imported files."""
-    found = obj.client.greylist.lists.files()
+    found = control().greylist.lists.files()
     output.result(found, output.records("name", "entries", "author", "node", "time") if found else "no files")
 
 
 @lists.command()
 @click.argument("name")
 @reason_option
-@click.pass_obj
-def drop(obj: Context, name: str, reason: str) -> None:
+def drop(name: str, reason: str) -> None:
     """Remove all entries of the imported file NAME on all nodes."""
-    revision = obj.client.greylist.lists.drop(name, author=author(), reason=reason)
+    revision = control().greylist.lists.drop(name, author=author(), reason=reason)
     output.result({"revision": revision}, f"dropped; the lists are at revision {revision}")
 
 
 @lists.command()
-@click.pass_obj
-def show(obj: Context) -> None:
+def show() -> None:
     """List the entries with comment, author and expiry."""
     output.result(
-        list(pages(obj.client.greylist.lists.show, "entries")),
+        list(pages(control().greylist.lists.show, "entries")),
         lambda found: output.records(*found[0])(found) if found else click.echo("no entries"),
     )
 
@@ -212,8 +195,7 @@ def show(obj: Context) -> None:
 @mail_arguments
 @name_option
 @click.option("--all", "everything", is_flag=True, help="Show all entries that do not match, not only 20.")
-@click.pass_obj
-def test(obj: Context, client: str, sender: str, recipient: str, name: str | None, everything: bool) -> None:
+def test(client: str, sender: str, recipient: str, name: str | None, everything: bool) -> None:
     """Show which entry decides about a mail.
 
     Matching entries come first, then why the others do not match. Of imported files only matching entries are shown.
@@ -234,7 +216,7 @@ def test(obj: Context, client: str, sender: str, recipient: str, name: str | Non
         if len(shown) < len(entries):
             click.echo(f"and {len(entries) - len(shown)} more that do not match; --all shows them")
 
-    opted_in_only = obj.client.greylist.settings()["recipients"] == "opted-in"
+    opted_in_only = control().greylist.settings()["recipients"] == "opted-in"
     output.result(
-        obj.client.greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only), show
+        control().greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only), show
     )

@@ -9,7 +9,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Context, author, reason_option
+from raftcluster.cli.common import Command, author, control, reason_option
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -36,8 +36,7 @@ _COUNTS = {
 @click.option("--keep-settings", is_flag=True, help="Take records and whitelists, but no options.")
 @click.option("--dry-run", is_flag=True, help="Show what would be taken, and change nothing.")
 @reason_option
-@click.pass_obj
-def move_in(obj: Context, /, predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
+def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     """Take over from another greylister, with all it knows.
 
     Its records, whitelists and options are only read, and it may be running. The differences and the lines for
@@ -49,7 +48,7 @@ def move_in(obj: Context, /, predecessor: str, sources: tuple[str, ...], **optio
     """
     gc.disable()  # All records are kept until the end, and each collection would walk through them.
     click.get_current_context().call_on_close(gc.enable)
-    client = obj.client
+    client = control()
     restriction = client.status().get("postfix_line")
     found = raftcluster.move_in(
         client.greylist, predecessor, *sources, restriction=restriction, author=author(), **options

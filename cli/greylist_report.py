@@ -10,7 +10,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Context, Since, progress
+from raftcluster.cli.common import Command, Since, control, data_directory, progress
 
 PERIOD_SECONDS = 7 * 86_400
 
@@ -32,14 +32,13 @@ def report(
     The mail that never came back, the longest waits and their causes, and totals per day and host, from the mail logs
     of all members. If one does not answer, the report says so and the exit code is 5. Manual: docs/report.md.
     """
-    obj: Context = ctx.obj
     if html == "-" and output.is_json():
         raise click.UsageError("--json and --html cannot both be printed: give --html a FILE")
     end = time.time() if until is None else min(until, time.time())
     since = max(0.0, end - PERIOD_SECONDS) if since is None else since
     if since >= end:
         raise click.UsageError(f"--since has to be before {output.moment(end * 1000)}")
-    logs = partial(raftcluster.read_logs, obj.directory) if local else obj.client.logs
+    logs = partial(raftcluster.read_logs, data_directory()) if local else control().logs
     found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
     if html is None:
         output.result(found, _print)

@@ -6,9 +6,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Duration
+from raftcluster.cli.common import Command, Duration, control
 from raftcluster.errors import RaftclusterError
-from raftcluster.server.client import Client
 
 
 class _PluginUsageError(click.UsageError):
@@ -37,7 +36,7 @@ def health(ctx: click.Context, timeout: float) -> None:
     if the node does not answer) or 3 (unknown: this user may not ask it).
     """
     try:
-        found = raftcluster.NodeHealth.from_status(Client(ctx.obj.client.path, timeout=timeout).status())
+        found = raftcluster.NodeHealth.from_status(control(timeout).status())
     except RaftclusterError as error:
         found = raftcluster.NodeHealth.from_error(error)
     alarms = [each.to_value() for each in found.alarms]

@@ -105,15 +105,8 @@ def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostK
 @click.option("--remove", is_flag=True, help="Uninstall the program. Hosts with a node are refused.")
 @click.option("--no-join", is_flag=True, help="Install only; do not let the hosts join this host's cluster.")
 @check_option
-@click.pass_context
 def push(
-    ctx: click.Context,
-    wanted: raftcluster.Wanted,
-    way: raftcluster.Way,
-    upgrade: bool,
-    remove: bool,
-    no_join: bool,
-    check: bool,
+    wanted: raftcluster.Wanted, way: raftcluster.Way, upgrade: bool, remove: bool, no_join: bool, check: bool
 ) -> None:
     """Install this program on HOSTS.
 
@@ -127,7 +120,7 @@ def push(
         done = raftcluster.upgrade(wanted, way, check=check)
     else:
         done = raftcluster.install(wanted, way, check=check, join=not no_join)
-    _end(ctx, done)
+    _end(done)
 
 
 def _prompt_hosts() -> list[str]:
@@ -141,24 +134,21 @@ def _prompt_hosts() -> list[str]:
 @click.option("--name", default="", help="Name of the cluster, if it is new.")
 @lab_option
 @check_option
-@click.pass_context
-def setup(
-    ctx: click.Context, wanted: raftcluster.Wanted, way: raftcluster.Way, name: str, lab: bool, check: bool
-) -> None:
+def setup(wanted: raftcluster.Wanted, way: raftcluster.Way, name: str, lab: bool, check: bool) -> None:
     """Make a cluster of HOSTS over SSH.
 
     They are checked, this program is installed, the first creates the cluster and the others join. Run it again to
     continue or to add hosts; members stay as they are. At a terminal it asks for HOSTS if none are given. The exit
     code is 16 if a check fails, in which case nothing is changed, and 17 if a host fails.
     """
-    _end(ctx, raftcluster.setup(wanted, way, cluster=name, lab=lab, check=check))
+    _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, check=check))
 
 
-def _end(ctx: click.Context, done: raftcluster.Pushed) -> None:
+def _end(done: raftcluster.Pushed) -> None:
     error = done.error
     output.result({**done.as_dict(), "error": error and error.as_dict()}, lambda _: _show(done))
     if error is not None:
-        fail(ctx, error)
+        fail(error)
 
 
 def _show(done: raftcluster.Pushed) -> None:

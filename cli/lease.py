@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Context
+from raftcluster.cli.common import Commands, control
 
 
 @click.group(cls=Commands)
@@ -14,8 +14,7 @@ def lease() -> None:
 
 
 @lease.command("list")
-@click.pass_obj
-def list_(obj: Context) -> None:
+def list_() -> None:
     """List the leases with their holders and fencing tokens."""
     columns = ("name", "node", "token", "since", "expires", "released")
-    output.result(obj.client.lease.list(), output.records(*columns))
+    output.result(control().lease.list(), output.records(*columns))

@@ -12,7 +12,7 @@ from raftcluster.cli import output
 from raftcluster.cli.backup import backup, recover, restore
 from raftcluster.cli.certs import certs
 from raftcluster.cli.cluster import init, join, rejoin, status, transfer
-from raftcluster.cli.common import DIRECTORY, Command, Commands, Context
+from raftcluster.cli.common import DIRECTORY, Command, Commands
 from raftcluster.cli.config import config
 from raftcluster.cli.destroy import destroy
 from raftcluster.cli.discovery import add, discover, preflight
@@ -87,7 +87,7 @@ def main(ctx: click.Context, directory: Path) -> None:
 
     Every command works on every node. COMMAND --help shows its options.
     """
-    ctx.obj = Context(directory.absolute())
+    ctx.obj = directory.absolute()
 
 
 @click.command(cls=Command)

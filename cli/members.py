@@ -11,8 +11,8 @@ from raftcluster.cli.common import (
     Address,
     Command,
     Commands,
-    Context,
     author,
+    control,
     invitation_options,
     json_option,
     reason_option,
@@ -23,10 +23,9 @@ from raftcluster.cli.common import (
 @click.argument("name")
 @invitation_options
 @reason_option
-@click.pass_obj
-def invite(obj: Context, name: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
+def invite(name: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
     """Create a token with which the host NAME can join once. Only the token goes to standard output; keep it secret."""
-    invited = obj.client.members.invite(name, ttl, addresses=addresses, reason=reason, author=author())
+    invited = control().members.invite(name, ttl, addresses=addresses, reason=reason, author=author())
     output.result(invited, _show_invitation)
 
 
@@ -43,7 +42,7 @@ def _show_invitation(invited: dict[str, Any]) -> None:
 def members(ctx: click.Context, removed: bool) -> None:
     """List the members. Subcommands change them."""
     if ctx.invoked_subcommand is None:
-        output.result(ctx.obj.client.members.list(removed=removed), _show_members)
+        output.result(control().members.list(removed=removed), _show_members)
 
 
 def _show_members(found: list[dict[str, Any]]) -> None:
@@ -52,26 +51,24 @@ def _show_members(found: list[dict[str, Any]]) -> None:
 
 
 @members.command()
-@click.pass_obj
-def features(obj: Context) -> None:
+def features() -> None:
     """List the cluster's features and the members without them.
 
     A feature is replicated behaviour that is enabled once every member supports it. An enabled feature stays
     enabled; versions without it can no longer join.
     """
-    output.result(obj.client.members.features(), output.records("name", "enabled", "missing"))
+    output.result(control().members.features(), output.records("name", "enabled", "missing"))
 
 
 @members.command()
 @click.argument("name")
 @reason_option
-@click.pass_obj
-def remove(obj: Context, name: str, reason: str) -> None:
+def remove(name: str, reason: str) -> None:
     """Remove the member NAME (or node id), up or down. A leader transfers leadership first.
 
     Refused if the remaining members that are up would have no quorum.
     """
-    removed = obj.client.members.remove(name, reason=reason, author=author())
+    removed = control().members.remove(name, reason=reason, author=author())
     output.result(removed, f"removed {removed['name']}")
 
 
@@ -80,13 +77,12 @@ def remove(obj: Context, name: str, reason: str) -> None:
 @click.argument("new")
 @invitation_options
 @reason_option
-@click.pass_obj
-def replace(obj: Context, old: str, new: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
+def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
     """Remove the member OLD and invite the host NEW.
 
     OLD may be down; NEW may have the same name. As with `invite`, only the token goes to standard output.
     """
-    invited = obj.client.members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author())
+    invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author())
     output.result(invited, _show_invitation)
 
 
@@ -94,23 +90,21 @@ def replace(obj: Context, old: str, new: str, ttl: float, addresses: tuple[str, 
 @click.argument("old")
 @click.argument("new")
 @reason_option
-@click.pass_obj
-def rename(obj: Context, old: str, new: str, reason: str) -> None:
+def rename(old: str, new: str, reason: str) -> None:
     """Give the member OLD the name NEW. Its address and data stay. Restart it afterwards."""
-    member = obj.client.members.rename(old, new, reason=reason, author=author())
+    member = control().members.rename(old, new, reason=reason, author=author())
     output.result(member, f"{old} is now called {member['name']}, still at {output.address(member)}; restart it")
 
 
 @members.command()
 @click.argument("product")
 @reason_option
-@click.pass_obj
-def rename_product(obj: Context, product: str, reason: str) -> None:
+def rename_product(product: str, reason: str) -> None:
     """Rename the program that embeds the nodes.
 
     PRODUCT is NAME or NAME/VERSION. Then restart the nodes one by one with the new name. They stay connected meanwhile.
     """
-    obj.client.members.rename_product(product, reason=reason, author=author())
+    control().members.rename_product(product, reason=reason, author=author())
     output.result({"product": product}, f"the product is {product} now; restart the nodes with that name, one by one")
 
 
@@ -118,10 +112,9 @@ def rename_product(obj: Context, product: str, reason: str) -> None:
 @click.argument("name")
 @click.argument("address", type=Address())
 @reason_option
-@click.pass_obj
-def move(obj: Context, name: str, address: tuple[str, int], reason: str) -> None:
+def move(name: str, address: tuple[str, int], reason: str) -> None:
     """Change the address of the member NAME to ADDRESS. It is the HOST:PORT at which the other members reach it."""
-    obj.client.members.move(name, *address, reason=reason, author=author())
+    control().members.move(name, *address, reason=reason, author=author())
     moved = {"name": name, "host": address[0], "port": address[1]}
     output.result(moved, f"{name} is now at {output.address(moved)}")
 
@@ -132,7 +125,7 @@ def move(obj: Context, name: str, address: tuple[str, int], reason: str) -> None
 def tokens(ctx: click.Context) -> None:
     """List the invitations. A subcommand revokes one."""
     if ctx.invoked_subcommand is None:
-        output.result(ctx.obj.client.tokens.list(), _show_tokens)
+        output.result(control().tokens.list(), _show_tokens)
 
 
 def _show_tokens(found: list[dict[str, Any]]) -> None:
@@ -143,8 +136,7 @@ def _show_tokens(found: list[dict[str, Any]]) -> None:
 @tokens.command()
 @click.argument("token_id")
 @reason_option
-@click.pass_obj
-def revoke(obj: Context, token_id: str, reason: str) -> None:
+def revoke(token_id: str, reason: str) -> None:
     """Revoke the invitation TOKEN_ID, as `tokens` lists it."""
-    obj.client.tokens.revoke(token_id, reason=reason, author=author())
+    control().tokens.revoke(token_id, reason=reason, author=author())
     output.result({"token_id": token_id, "revoked": True}, f"revoked {token_id}")

@@ -5,14 +5,7 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import (
-    Commands,
-    Context,
-    Duration,
-    author,
-    json_or_text,
-    until_interrupted,
-)
+from raftcluster.cli.common import Commands, Duration, author, control, json_or_text, until_interrupted
 
 
 @click.group(cls=Commands)
@@ -22,19 +15,17 @@ def notifications() -> None:
 
 @notifications.command("list")
 @click.option("--all", "everything", is_flag=True, help="Include acknowledged notifications.")
-@click.pass_obj
-def list_(obj: Context, everything: bool) -> None:
+def list_(everything: bool) -> None:
     """List the open notifications, oldest first. Acknowledged ones are left out."""
     columns = ("position", "severity", "text", "node", "repeats")
-    output.result(obj.client.notifications.list(acknowledged=everything), output.records(*columns))
+    output.result(control().notifications.list(acknowledged=everything), output.records(*columns))
 
 
 @notifications.command()
 @click.argument("position", type=int)
-@click.pass_obj
-def ack(obj: Context, position: int) -> None:
+def ack(position: int) -> None:
     """Acknowledge a notification for the whole cluster. POSITION is the one that `list` shows."""
-    first = obj.client.notifications.acknowledge(position, author=author())
+    first = control().notifications.acknowledge(position, author=author())
     text = f"{position} is acknowledged" if first else f"{position} was already acknowledged"
     output.result({"position": position, "first": first}, text)
 
@@ -45,11 +36,10 @@ def ack(obj: Context, position: int) -> None:
 @click.option("--key", default="", help="Count a repetition instead, while a notification with this key is open.")
 @click.option("--ttl", type=Duration(), default="7d", show_default=True, help="Time until the notification is deleted.")
 @click.option("--payload", help="Additional data: JSON, or else text.")
-@click.pass_obj
-def publish(obj: Context, severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
+def publish(severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
     """Publish TEXT to the whole cluster. SEVERITY is info, warning, error or critical."""
     data = None if payload is None else json_or_text(payload)
-    position = obj.client.notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
+    position = control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
     output.result({"position": position}, f"published at {position}")
 
 
@@ -57,33 +47,30 @@ def publish(obj: Context, severity: str, text: str, key: str, ttl: float, payloa
 @click.option("--since", type=click.IntRange(0), help="Begin after this position.", show_default="the oldest")
 @click.option("--consumer", metavar="NAME", help="Continue where the consumer NAME stopped, on any node.")
 @click.option("--batch", type=click.IntRange(1), default=1, show_default=True, help="Number to confirm at once.")
-@click.pass_obj
-def follow(obj: Context, since: int | None, consumer: str | None, batch: int) -> None:
+def follow(since: int | None, consumer: str | None, batch: int) -> None:
     """Print notifications as they come, until interrupted.
 
     With --consumer the cluster stores the position after every --batch notifications; after a crash at most that
     many are repeated. Only one process at a time can read as a consumer. --since applies only to a new consumer.
     """
     until_interrupted()
-    for each in obj.client.notifications.follow(since, consumer=consumer, batch=batch):
+    for each in control().notifications.follow(since, consumer=consumer, batch=batch):
         output.result(each, f"{each['position']}  {each['severity']}  {each['node']}  {output.text(each['text'])}")
 
 
 @notifications.command()
 @click.argument("consumer")
 @click.argument("position", type=click.IntRange(0))
-@click.pass_obj
-def seek(obj: Context, consumer: str, position: int) -> None:
+def seek(consumer: str, position: int) -> None:
     """Let CONSUMER continue after POSITION."""
-    obj.client.notifications.seek(consumer, position)
+    control().notifications.seek(consumer, position)
     output.result({"consumer": consumer, "position": position}, f"{consumer} continues after {position}")
 
 
 @notifications.command()
 @click.argument("consumer")
-@click.pass_obj
-def forget(obj: Context, consumer: str) -> None:
+def forget(consumer: str) -> None:
     """Delete the stored position of CONSUMER."""
-    known = obj.client.notifications.forget(consumer)
+    known = control().notifications.forget(consumer)
     text = f"{consumer} is forgotten" if known else f"{consumer} is not known"
     output.result({"consumer": consumer, "known": known}, text)

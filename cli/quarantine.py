@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Context, Duration, author, pages
+from raftcluster.cli.common import Commands, Duration, author, control, pages
 
 
 @click.group(cls=Commands)
@@ -19,10 +19,9 @@ def quarantine() -> None:
 
 
 @quarantine.command("list")
-@click.pass_obj
-def list_(obj: Context) -> None:
+def list_() -> None:
     """List the messages in the order in which they were captured."""
-    output.result([_readable(each) for each in pages(obj.client.quarantine.list, "messages")], _show_messages)
+    output.result([_readable(each) for each in pages(control().quarantine.list, "messages")], _show_messages)
 
 
 def _show_messages(found: list[dict[str, Any]]) -> None:
@@ -32,10 +31,9 @@ def _show_messages(found: list[dict[str, Any]]) -> None:
 
 @quarantine.command()
 @click.argument("id")
-@click.pass_obj
-def show(obj: Context, id: str) -> None:
+def show(id: str) -> None:
     """Show envelope and recipients of the message ID."""
-    output.result(_readable(obj.client.quarantine.show(id)), _show_message)
+    output.result(_readable(control().quarantine.show(id)), _show_message)
 
 
 def _show_message(found: dict[str, Any]) -> None:
@@ -50,22 +48,20 @@ def _show_message(found: dict[str, Any]) -> None:
 @click.option(
     "--claim", type=Duration(), default="2m", show_default=True, help="Time until another try, if the node crashes."
 )
-@click.pass_obj
-def release(obj: Context, id: str, number: int, claim: float) -> None:
+def release(id: str, number: int, claim: float) -> None:
     """Deliver the message ID to its recipient NUMBER.
 
     `show` lists the numbers. The message is delivered once, even if several operators release it at the same time.
     """
-    done = _readable(obj.client.quarantine.release(id, number, author=author(), claim=claim))
+    done = _readable(control().quarantine.release(id, number, author=author(), claim=claim))
     output.result(done, f"delivered to {output.text(done['address'])}: {output.text(done['detail'])}")
 
 
 @quarantine.command()
 @click.argument("id")
-@click.pass_obj
-def discard(obj: Context, id: str) -> None:
+def discard(id: str) -> None:
     """Delete the message ID for good, on all nodes."""
-    existed = obj.client.quarantine.discard(id, author=author())
+    existed = control().quarantine.discard(id, author=author())
     output.result({"id": id, "was_there": existed}, "discarded" if existed else "there is no such message")
 
 

@@ -10,7 +10,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Context, Since, progress, until_interrupted
+from raftcluster.cli.common import Command, Since, control, data_directory, progress, until_interrupted
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")
@@ -18,13 +18,12 @@ LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left"
 
 @click.command(cls=Command)
 @click.option("--event", "names", multiple=True, metavar="NAME", help="Show only events of this name. Repeatable.")
-@click.pass_obj
-def events(obj: Context, names: tuple[str, ...]) -> None:
+def events(names: tuple[str, ...]) -> None:
     """Print the events recorded by this node, oldest first. The node need not run.
 
     Events of destroyed clusters that this host was a member of are included. Reference: docs/reference/events.md.
     """
-    for record in raftcluster.read_events(obj.directory):
+    for record in raftcluster.read_events(data_directory()):
         if not names or record["event"] in names:
             said = f"{output.text(record['event'])}: {output.text(record['message'])}"
             output.result(record, f"{output.moment(record['time'] * 1000)}  {record['severity']:<8}  {said}")
@@ -32,14 +31,13 @@ def events(obj: Context, names: tuple[str, ...]) -> None:
 
 @click.command(cls=Command)
 @click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="Number of changes.")
-@click.pass_obj
-def audit(obj: Context, limit: int) -> None:
+def audit(limit: int) -> None:
     """Show the latest changes, with author and reason.
 
     They are those of configuration, members and certificates. Older changes, and those of destroyed clusters, are
     in `raftcluster events`.
     """
-    output.result(obj.client.audit(limit), output.records(*AUDIT_COLUMNS))
+    output.result(control().audit(limit), output.records(*AUDIT_COLUMNS))
 
 
 @click.command(cls=Command)
@@ -62,7 +60,6 @@ def logs(ctx: click.Context, all_nodes: bool, since: float | None, follow: bool,
     With --all-nodes, members that do not answer are named on standard error and the exit code is 5. Columns:
     docs/logs-and-events.md.
     """
-    obj: Context = ctx.obj
     if form and output.is_json():
         raise click.UsageError("give either --format or --json")
     if form == "postgreyreport" and follow:
@@ -72,9 +69,7 @@ def logs(ctx: click.Context, all_nodes: bool, since: float | None, follow: bool,
     elif since is not None and since > time.time():
         progress(f"warning: --since is in the future; it is now {output.moment(time.time() * 1000)}")
     silent = set[str]()
-    batches = _with_notices(
-        obj.client.logs(since, follow=follow) if all_nodes else _own_logs(obj, since, follow), silent
-    )
+    batches = _with_notices(control().logs(since, follow=follow) if all_nodes else _own_logs(since, follow), silent)
     if form is None:
         for batch in batches:
             _print_entries(batch["entries"], all_nodes)
@@ -95,9 +90,9 @@ def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Ite
         yield batch
 
 
-def _own_logs(obj: Context, since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
+def _own_logs(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
     """This node's log, from its files: the node need not run."""
-    for entries, notices in raftcluster.read_logs(obj.directory, since, follow=follow):
+    for entries, notices in raftcluster.read_logs(data_directory(), since, follow=follow):
         yield {"entries": [(node, entry.record()) for node, entry in entries], "notices": notices}
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 import signal
 import sys
+from typing import Any
 
 import click
 
 import raftcluster
-from raftcluster.cli.common import Address, Context, Duration
+from raftcluster.cli.common import Address, Duration, data_directory
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -56,22 +57,13 @@ LEVELS = ("debug", "info", "warning", "error")
     help="Name server for SPF and DNSBLs: ADDRESS[:PORT], system or none. By default $RAFTCLUSTER_NAMESERVERS, or system.",
 )
 @click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Lowest level to log.")
-@click.pass_obj
 def serve(
-    obj: Context,
     policy: str,
-    deadline: float,
-    workers: str | None,
-    workers_group: str | None,
-    read_group: str | None,
-    change_group: str | None,
-    alarm_command: str | None,
-    web: tuple[str, int] | None,
     listen: tuple[str, int] | None,
     advertise: tuple[str, int] | None,
-    arbiter: bool | None,
     nameservers: tuple[str, ...],
     log_level: str,
+    **settings: Any,
 ) -> None:
     """Run this node until SIGTERM or SIGINT. It logs to standard error.
 
@@ -83,20 +75,10 @@ def serve(
     if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     if listen or advertise:
-        raftcluster.readdress(obj.directory, listen, advertise, check=True)
+        raftcluster.readdress(data_directory(), listen, advertise, check=True)
+    address = None if policy == "none" else policy
     service = raftcluster.Service(
-        obj.directory,
-        notify=True,
-        policy=None if policy == "none" else policy,
-        deadline=deadline,
-        web=web,
-        workers=workers,
-        workers_group=workers_group,
-        arbiter=arbiter,
-        read_group=read_group,
-        change_group=change_group,
-        alarm_command=alarm_command,
-        nameservers=nameservers or None,
+        data_directory(), notify=True, policy=address, nameservers=nameservers or None, **settings
     )
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())

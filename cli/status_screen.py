@@ -11,8 +11,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
+from raftcluster.cli.common import control
 from raftcluster.errors import RaftclusterError
-from raftcluster.server.client import Client
 from raftcluster.status import NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
@@ -21,9 +21,9 @@ _COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
 _PATIENCE_SECONDS = 5.0
 
 
-def watch_screen(control: str) -> None:
-    """Show the status of the node at this control socket until Ctrl-C. Raises the error of the first request."""
-    client = Client(control, timeout=_PATIENCE_SECONDS)
+def watch_screen() -> None:
+    """Show the status of the node until Ctrl-C. Raises the error of the first request."""
+    client = control(_PATIENCE_SECONDS)
     before, then = client.status(), time.monotonic()
     lines = status_lines(before, before, 0)
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -9,7 +9,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Context, Duration, progress
+from raftcluster.cli.common import Command, Duration, control, data_directory, progress
 
 _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftcluster.Unavailable)}
 
@@ -25,9 +25,10 @@ def verify(ctx: click.Context, within: float, offline: bool) -> None:
     intact, 14 if there is a difference or damage, which is named, and 5 if there is none but a member did not
     answer or there is no quorum.
     """
-    obj: Context = ctx.obj
     found: Mapping[str, Any] = (
-        raftcluster.scrub(obj.directory).values() if offline else obj.client.verify(deadline=within, progress=progress)
+        raftcluster.scrub(data_directory()).values()
+        if offline
+        else control().verify(deadline=within, progress=progress)
     )
     output.result(found, _show)
     if found["error"] is not None:

@@ -8,7 +8,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Context, Duration
+from raftcluster.cli.common import Commands, Duration, control
 from raftcluster.errors import Refusal
 
 
@@ -20,13 +20,12 @@ def web() -> None:
 @web.command()
 @click.option("--metrics", is_flag=True, help="Print only a token, which opens nothing but /metrics.")
 @click.option("--lifetime", type=Duration(), help="Time until it expires: by default 12h, with --metrics unlimited.")
-@click.pass_obj
-def token(obj: Context, metrics: bool, lifetime: float | None) -> None:
+def token(metrics: bool, lifetime: float | None) -> None:
     """Print a link that signs in to the status page. It is secret, and valid at this node. Works without a quorum."""
-    server = obj.client.status().get("web")
+    server = control().status().get("web")
     if not server:
         raise Refusal("this node has no web server", subject="web", remedy="start it with raftcluster serve --web")
-    issued = obj.client.web_token(metrics=metrics, lifetime=lifetime)
+    issued = control().web_token(metrics=metrics, lifetime=lifetime)
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
     if not metrics and not output.is_json():
         click.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
@@ -34,10 +33,9 @@ def token(obj: Context, metrics: bool, lifetime: float | None) -> None:
 
 
 @web.command()
-@click.pass_obj
-def revoke(obj: Context) -> None:
+def revoke() -> None:
     """Invalidate all web tokens of this node. That includes those for metrics."""
-    obj.client.revoke_web_tokens()
+    control().revoke_web_tokens()
     output.result({"revoked": True}, "all web tokens of this node are revoked")
 
 
