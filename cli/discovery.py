@@ -88,9 +88,8 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
             nameservers,
         )
         login = raftcluster.Login(user, ssh_port, identity, known_hosts)
-        return command(
-            *args, wanted=wanted, how={"login": login, "realm": realm, "directory": data_directory()}, **rest
-        )
+        how = {"login": login, "realm": realm, "directory": data_directory()}
+        return command(*args, wanted=wanted, how=how, **rest)
 
     return options(
         click.argument("hosts", nargs=-1, shell_complete=_complete_host),

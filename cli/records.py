@@ -69,7 +69,11 @@ def logs(ctx: click.Context, all_nodes: bool, since: float | None, follow: bool,
     elif since is not None and since > time.time():
         progress(f"warning: --since is in the future; it is now {output.moment(time.time() * 1000)}")
     silent = set[str]()
-    batches = _with_notices(control().logs(since, follow=follow) if all_nodes else _own_logs(since, follow), silent)
+    if all_nodes:
+        batches = _with_notices(control().logs(since, follow=follow), silent)
+    else:  # From its files: the node need not run.
+        own = raftcluster.read_logs(data_directory(), since, follow=follow)
+        batches = _with_notices((each.to_value() for each in own), silent)
     if form is None:
         for batch in batches:
             _print_entries(batch["entries"], all_nodes)
@@ -88,12 +92,6 @@ def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Ite
             what = f"does not answer: {output.text(reason)}" if reason else "answers again"
             click.echo(f"{output.text(node)} {what}", err=True)
         yield batch
-
-
-def _own_logs(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
-    """This node's log, from its files: the node need not run."""
-    for entries, notices in raftcluster.read_logs(data_directory(), since, follow=follow):
-        yield {"entries": [(node, entry.record()) for node, entry in entries], "notices": notices}
 
 
 def _print_entries(entries: Iterable[Sequence[Any]], with_node: bool) -> None:

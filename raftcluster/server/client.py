@@ -56,10 +56,6 @@ class StatusWatch:
         self._closed.set()
 
 
-def _watch_status(node: Any, *, every: float = 1.0) -> StatusWatch:
-    return StatusWatch(node.status, every)
-
-
 def _invite(node: Any, *, name: str, ttl_s: float = HOUR, **options: Any) -> Value:
     return _invitation(node, name, node.members.invite(name, ttl_s, **options))
 
@@ -74,14 +70,7 @@ def _invitation(node: Any, name: str, token: object) -> Value:
 
 
 def _logs(node: Any, *, since: float | None = None, follow: bool = False) -> Items:
-    def to_value(batch: Any) -> Value:
-        entries, notices = batch
-        return {
-            "entries": [[name, entry.record()] for name, entry in entries],
-            "notices": [[*each] for each in notices],
-        }
-
-    return Items(node.logs(since, follow=follow), to_value)
+    return Items(node.logs(since, follow=follow), lambda batch: batch.to_value())
 
 
 def _backup(node: Any, *, local: bool = False) -> Items:
@@ -280,7 +269,7 @@ class Client(NodeApi):
         it does not answer, which is empty once it answers again.
         """
 
-    watch_status, awatch_status = stream("status.watch", _every, _watch_status, workers=False)
+    watch_status, awatch_status = stream("status.watch", _every, workers=False)  # `ControlServer` executes it.
     logs, alogs = stream("logs", _since, _logs, workers=False)
 
     def backup(self, path: str | os.PathLike[str], *, local: bool = False) -> dict[str, Value]:

@@ -3,7 +3,7 @@
 A frame is a length (4 bytes, big endian) and a msgpack array of messages. Messages that are ready at the same time share a frame.
 
     client   [number, call, arguments, request id]      a call of `api`, or a stream
-             [number, "check", fields, None]            a greylist check with `CHECK_FIELDS`
+             [number, "check", fields, None]            a greylist check, see `is_check`
              [number, "more", count, None]              the number of items read from a stream since the last such message
              [number, "cancel", None, None]             end a stream
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
@@ -32,9 +32,6 @@ MINOR: Final = 1
 LENGTH_BYTES: Final = 4
 VALUE, ERROR, ITEM, END = range(4)
 CHECK, MORE, CANCEL = "check", "more", "cancel"
-CHECK_FIELDS: Final = tuple(
-    "client sender recipient client_name instance authenticated spf_pass helo deadline".split(),
-)
 ERRORS: Final = {
     each.__name__: each
     for each in vars(errors).values()
@@ -155,7 +152,7 @@ def request(message: Value) -> CallRequest:
 
 @in_c
 def is_check(fields: Value) -> bool:
-    """True if the types are those of `CHECK_FIELDS`."""
+    """True for the types of client, sender, recipient, client_name, instance, authenticated, spf_pass, helo and deadline."""
     return type(fields) is list and tuple(map(type, fields)) in _CHECK_TYPES
 
 
@@ -200,13 +197,7 @@ def plain(value: object) -> Value:
 def describe(error: RaftclusterError) -> Value:
     """An error on the wire, with the nearest class in `raftcluster.errors`."""
     known = next(each.__name__ for each in type(error).__mro__ if ERRORS.get(each.__name__) is each)
-    return {
-        "class": known,
-        "code": error.code,
-        "message": error.message,
-        "subject": error.subject,
-        "remedy": error.remedy,
-    }
+    return {"class": known, **error.as_dict()}
 
 
 def revive(described: Value) -> RaftclusterError:

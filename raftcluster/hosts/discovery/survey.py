@@ -16,11 +16,11 @@ from raftcluster.hosts.discovery import provider
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Found, Reach, Sighting, Survey
 from raftcluster.hosts.discovery.merge import NameLookup, candidates
 from raftcluster.hosts.discovery.provider import Inquiry
+from raftcluster.hosts.remote import hostkeys
 from raftcluster.transport import sockets
 
 WORKERS: Final = 16
 """Concurrent lookups and connections, because unresponsive servers take seconds each."""
-SSH: Final = 22
 CONNECT_SECONDS: Final = 2.0
 """For all addresses of a host together."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
@@ -32,7 +32,7 @@ def survey(
     only: Sequence[str] | None = None,
     typed: Sequence[Sighting] = (),
     port: int = PORT,
-    ssh_port: int = SSH,
+    ssh_port: int = hostkeys.PORT,
     tried: bool = True,
 ) -> Survey:
     """Query the providers `only`, or all that are installed if it is None; the sightings in `typed` come first.

@@ -122,7 +122,7 @@ class Rollout:
     def prepare(self, works: Sequence[Work], *, switch: bool = True) -> None:
         """Install the program; without `switch` the previous release stays active."""
         steps = _PREPARATION if switch else _PREPARATION[:-1]
-        self._each(works, lambda work: self._run_steps(work, steps))
+        self._each(works, lambda work: self.run_steps(work, steps))
 
     def finish(self, works: Sequence[Work], entry: Callable[[Work], Enrolment] | None = None) -> None:
         """Start each node; a host that is none becomes one by its `entry`."""
@@ -132,18 +132,19 @@ class Rollout:
                 assert entry is not None, "hosts that are to become nodes have an entry"
                 enrolment = entry(work)
                 work.target.enter(self.artefact, enrolment.words, enrolment.token)
-                self.complete(work, InstallStep.ENTER)
-            self._run_steps(work, (InstallStep.START, InstallStep.VERIFY))
+                self._complete(work, InstallStep.ENTER)
+            self.run_steps(work, (InstallStep.START, InstallStep.VERIFY))
 
         self._each(works, finish)
 
-    def complete(self, work: Work, step: InstallStep) -> None:
+    def _complete(self, work: Work, step: InstallStep) -> None:
         """Record that a step was done."""
         work.left.remove(step)
         work.done.append(step)
         self.say(work.name, step)
 
-    def _run_steps(self, work: Work, steps: Sequence[InstallStep]) -> None:
+    def run_steps(self, work: Work, steps: Sequence[InstallStep]) -> None:
+        """Run those of the `steps` that are missing. Raises the error of the host."""
         for step in [each for each in work.left if each in steps]:
             match step:
                 case InstallStep.COPY:
@@ -158,7 +159,7 @@ class Rollout:
                     work.target.start(self.artefact.id)
                 case InstallStep.VERIFY:
                     work.status = work.target.status(self.artefact.id)
-            self.complete(work, step)
+            self._complete(work, step)
 
     def _each(self, works: Sequence[Work], act: Callable[[Work], None]) -> None:
         def guarded(work: Work) -> None:

@@ -89,16 +89,9 @@ def unready(statuses: Statuses) -> str:
 
 
 def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:
-    target, release = work.target, rollout.artefact.id
     if status["role"] == "leader" and len(status["members"]) > 1:
-        rollout.say(work.name, f"hands over to {target.command('transfer')['name']}")
-    if InstallStep.SWITCH in work.left:
-        target.switch(release)
-        rollout.complete(work, InstallStep.SWITCH)
-    target.start(release)
-    rollout.complete(work, InstallStep.START)
-    work.status = target.status(release)
-    rollout.complete(work, InstallStep.VERIFY)
+        rollout.say(work.name, f"hands over to {work.target.command('transfer')['name']}")
+    rollout.run_steps(work, (InstallStep.SWITCH, InstallStep.START, InstallStep.VERIFY))
 
 
 def _roll_back(rollout: Rollout, work: Work) -> None:

@@ -12,7 +12,6 @@ breaks or a node restarts.
 from __future__ import annotations
 
 import heapq
-import logging
 import threading
 import time
 from collections import deque
@@ -26,8 +25,6 @@ from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.records.maillog.entry import GREYLISTING, MailLogEntry, parse
 from raftcluster.records.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
-
-log = logging.getLogger("raftcluster.maillog")
 
 FROM_THE_END: Final = -1
 """As `after`: only entries that are written from now on."""
@@ -64,6 +61,11 @@ class Batch(NamedTuple):
 
     entries: list[Logged]
     notices: list[Notice]
+
+    def to_value(self) -> dict[str, Value]:
+        """The plain form, in which `Client.logs` returns it."""
+        entries = [[node, entry.record()] for node, entry in self.entries]
+        return {"entries": entries, "notices": [[*each] for each in self.notices]}
 
 
 Batches = Iterable[Batch | Mapping[str, Value]]

@@ -73,14 +73,7 @@ class MailLogSettings:
 
     def export_settings(self) -> tuple[str, ...]:
         """The settings whose change needs a new connection."""
-        return (
-            self.export,
-            self.export_ca,
-            self.export_certificate,
-            self.export_key,
-            self.export_name,
-            self.export_format,
-        )
+        return tuple(value for name, value in self.values().items() if name.startswith("export"))
 
     def values(self) -> dict[str, Value]:
         """By name."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Literal
 
@@ -84,8 +84,7 @@ class VerificationReport:
     @property
     def verdict(self) -> Verdict:
         """damaged: tables differ, or data is unreadable; incomplete: no damage, but a member did not answer."""
-        bad = any({DIFFERENT, UNREADABLE} & set(each.nodes.values()) for each in self.tables)
-        if bad or any(each.troubles for each in self.nodes):
+        if self._damage():
             return "damaged"
         return "incomplete" if any(each.reason for each in self.nodes) else "sound"
 
@@ -96,15 +95,10 @@ class VerificationReport:
 
     def error(self) -> RaftclusterError | None:
         """The error that `check` raises, or None."""
-        if self.verdict == "damaged":
-            odd = {n for t in self.tables for n, state in t.nodes.items() if state in (DIFFERENT, UNREADABLE)}
-            odd |= {each.name for each in self.nodes if each.troubles}
-            where = sorted({each.where for node in self.nodes for each in node.troubles} | set(self._odd_tables()))
-            return Damaged(
-                f"{', '.join(where)} of {', '.join(sorted(odd))}",
-                subject=", ".join(sorted(odd)),
-                remedy="stop a damaged node and run raftcluster rejoin there; see docs/operate.md",
-            )
+        if damage := self._damage():
+            where, odd = (", ".join(sorted(set(column))) for column in zip(*damage, strict=True))
+            remedy = "stop a damaged node and run raftcluster rejoin there; see docs/operate.md"
+            return Damaged(f"{where} of {odd}", subject=odd, remedy=remedy)
         if self.verdict == "incomplete":
             silent = [f"{each.name} ({each.reason})" for each in self.nodes if each.reason]
             return Unavailable(
@@ -114,8 +108,10 @@ class VerificationReport:
             )
         return None
 
-    def _odd_tables(self) -> Iterable[str]:
-        return (t.table for t in self.tables if {DIFFERENT, UNREADABLE} & set(t.nodes.values()))
+    def _damage(self) -> list[tuple[str, str]]:
+        """(where, the node's name) of each difference and each trouble."""
+        odd = [(t.table, n) for t in self.tables for n, state in t.nodes.items() if state in (DIFFERENT, UNREADABLE)]
+        return odd + [(each.where, node.name) for node in self.nodes for each in node.troubles]
 
     def values(self) -> dict[str, Any]:
         """Plain values, with the verdict and the error."""
