@@ -39,9 +39,9 @@ from raftcluster.machine import ReadTables
 from raftcluster.machines.config.rules import check_prefix, override
 from raftcluster.machines.leases import machine as lease
 from raftcluster.machines.quarantine.envelope import Envelope
-from raftcluster.server.calls import ApiPart, Call, Resumption, call, declared, listed, register, stream
-from raftcluster.server.node_client import NodeClient
-from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration
+from raftcluster.server.call_table import Call, Resumption, register
+from raftcluster.server.calls import ApiPart, call, declared, listed, stream
+from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration, StreamClient
 from raftcluster.server.remote_tables import Read, run_query
 from raftcluster.status import NodeStatus
 
@@ -342,7 +342,7 @@ register(Call("propose", _propose, _propose))
 register(Call("query", _rows, _rows))
 
 
-class NodeApi(NodeClient):
+class NodeApi(StreamClient):
     """The node in another process: the common part of `Client` and `Worker`."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:

@@ -5,7 +5,7 @@ thread of its own; its verdict comes back from the tick thread through a mailbox
 it runs on one of a few threads, under the client's request id (`once`): a worker that lost its connection repeats the call with the same id,
 and it takes effect once. A stream has a thread while its client listens; it is at most `limits.WORKER_WINDOW` items ahead of the client.
 
-Access is controlled by the permissions of the socket, the available calls by `calls.CALLS`.
+Access is controlled by the permissions of the socket, the available calls by `call_table.CALLS`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from raftcluster.machines.leases import machine as lease
 from raftcluster.request_ids import once
 from raftcluster.server import access
 from raftcluster.server.api import Items
-from raftcluster.server.calls import CALLS, Call
+from raftcluster.server.call_table import CALLS, Call
 from raftcluster.server.client import StatusWatch
 from raftcluster.server.client_connection import ClientConnection
 from raftcluster.server.protocol import (

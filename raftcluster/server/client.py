@@ -26,7 +26,8 @@ from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.lifecycle.backup.file import save, verify
 from raftcluster.server.access import choose_socket
 from raftcluster.server.api import Items, NodeApi
-from raftcluster.server.calls import ApiPart, Call, call, declared, register, stream
+from raftcluster.server.call_table import Call, register
+from raftcluster.server.calls import ApiPart, call, declared, stream
 from raftcluster.server.node_client import ANSWER_SECONDS
 from raftcluster.server.node_connection import NodeConnection
 from raftcluster.server.web import tokens as web_tokens

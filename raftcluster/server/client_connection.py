@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from raftcluster import limits
 from raftcluster.aio import Receiver, release_in_forks
@@ -34,14 +34,25 @@ from raftcluster.server.protocol import (
 )
 from raftcluster.transport import sockets
 
-if TYPE_CHECKING:
-    from raftcluster.server.call_server import CallServer
+
+class Server(Protocol):
+    """The part of `call_server.CallServer` that its connections use."""
+
+    speaks_first: bool
+    frame_bytes: int
+    about: dict[str, Value]
+
+    def opened(self, connection: ClientConnection) -> None: ...
+    def refusal(self, connection: ClientConnection) -> RaftclusterError | None: ...
+    def closed(self, connection: ClientConnection) -> None: ...
+    def asked(self, connection: ClientConnection, message: CallRequest) -> None: ...
+    def trouble(self, kind: str, message: str) -> None: ...
 
 
 class ClientConnection(Receiver):
     """Loop thread only."""
 
-    def __init__(self, server: CallServer, clock: Callable[[], float]) -> None:
+    def __init__(self, server: Server, clock: Callable[[], float]) -> None:
         super().__init__()
         self.user = -1
         """The user id of the client's process."""

@@ -15,10 +15,9 @@ from raftcluster.machines.config.rules import KINDS as CONFIG_KINDS
 from raftcluster.machines.leases.machine import LeaseHeld, LeaseLost
 from raftcluster.machines.quarantine.machine import KINDS as QUARANTINE_KINDS
 from raftcluster.request_ids import ID_BYTES, request_id
-from raftcluster.server.calls import CALLS, Call
+from raftcluster.server.call_table import CALLS, Call
 from raftcluster.server.node_connection import NodeConnection, OutgoingCall
 from raftcluster.server.protocol import ERROR
-from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration
 
 ANSWER_SECONDS: Final = 120.0
 """The limit for calls that the node executes without a deadline, in case it hangs."""
@@ -66,14 +65,6 @@ class NodeClient(ABC):
             return self.result(connection, method, *await connection.await_(self.outgoing(method, arguments, id)))
         finally:
             self.release(connection)
-
-    def stream(self, method: str, **arguments: Value) -> RemoteIteration:
-        """The items of a stream, until the node ends it or the iterator is closed."""
-        return RemoteIteration(RemoteCursor(self, CALLS.get(method) or Call(method, is_stream=True), arguments))
-
-    def astream(self, method: str, **arguments: Value) -> AsyncRemoteIteration:
-        """`stream` for `async for`."""
-        return AsyncRemoteIteration(RemoteCursor(self, CALLS.get(method) or Call(method, is_stream=True), arguments))
 
     @abstractmethod
     def connection(self) -> NodeConnection:

@@ -31,7 +31,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.server import control_protocol_0_1
-from raftcluster.server.calls import Call
+from raftcluster.server.call_table import Call
 from raftcluster.server.protocol import (
     CANCEL,
     ERROR,

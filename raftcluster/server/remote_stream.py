@@ -10,18 +10,16 @@ import math
 import weakref
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftcluster import limits
 from raftcluster.aio import AsyncIteration, Cursor, Idle, Iteration
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
-from raftcluster.server.calls import Call
+from raftcluster.server.call_table import CALLS, Call
+from raftcluster.server.node_client import NodeClient
 from raftcluster.server.node_connection import Disconnected, NodeConnection, OutgoingCall
 from raftcluster.server.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
-
-if TYPE_CHECKING:
-    from raftcluster.server.node_client import NodeClient
 
 
 class _End(Exception):
@@ -190,6 +188,18 @@ class AsyncRemoteIteration(AsyncIteration[Value]):
         """End the iteration and the stream. Idempotent."""
         super().close()
         self._end_stream()
+
+
+class StreamClient(NodeClient):
+    """A client that also reads streams."""
+
+    def stream(self, method: str, **arguments: Value) -> RemoteIteration:
+        """The items of a stream, until the node ends it or the iterator is closed."""
+        return RemoteIteration(RemoteCursor(self, CALLS.get(method) or Call(method, is_stream=True), arguments))
+
+    def astream(self, method: str, **arguments: Value) -> AsyncRemoteIteration:
+        """`stream` for `async for`."""
+        return AsyncRemoteIteration(RemoteCursor(self, CALLS.get(method) or Call(method, is_stream=True), arguments))
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:

@@ -36,7 +36,7 @@ from raftcluster.host import Completion
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, PASS
 from raftcluster.server.api import NodeApi, RemoteGreylist
-from raftcluster.server.calls import Call
+from raftcluster.server.call_table import Call
 from raftcluster.server.node_connection import NodeConnection, OutgoingCall
 from raftcluster.server.protocol import CHECK, VALUE, is_check
 from raftcluster.server.worker_config import WorkerConfig

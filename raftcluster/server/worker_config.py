@@ -16,7 +16,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.host import Consistency
 from raftcluster.machines.config.rules import check_prefix
 from raftcluster.server.api import RemoteConfig
-from raftcluster.server.node_client import NodeClient
+from raftcluster.server.remote_stream import StreamClient
 
 POLL_SECONDS: Final = 0.5
 
@@ -24,7 +24,7 @@ POLL_SECONDS: Final = 0.5
 class WorkerConfig(RemoteConfig):
     """`Node.config` in a worker."""
 
-    def __init__(self, client: NodeClient) -> None:
+    def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
         self._typed = TypedSettings(self._register_schema, self._values)
         self._reconciler = _PollingReconciler(client)
@@ -65,7 +65,7 @@ class WorkerConfig(RemoteConfig):
 class _PollingReconciler(ConfigReconciler):
     """Asks for the revision at intervals: a watch would take a thread of the node for each worker."""
 
-    def __init__(self, client: NodeClient) -> None:
+    def __init__(self, client: StreamClient) -> None:
         super().__init__("worker", self._read_remotely, lambda revision, problem: None)
         self._client = client
         self._revision: int | None = None

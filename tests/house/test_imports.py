@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import ast
-from graphlib import TopologicalSorter
-
 import pytest
 
 from tests.support import checkout
@@ -14,7 +11,6 @@ from tests.support.import_rules import (
     OWNERS,
     PACKAGES,
     PURE_MODULES,
-    imports,
     module_name,
     violations,
 )
@@ -152,11 +148,12 @@ def test_packages_form_no_cycle() -> None:
     ] == []
 
 
-def test_modules_form_no_cycle() -> None:
-    """Imports at the top level count, those for type checkers do not. A `CycleError` names the modules."""
-    trees = {module_name(path): ast.parse(text) for path, text in checkout.sources(*checkout.LIBRARY).items()}
-    graph = {}
-    for module, tree in trees.items():
-        tree.body = [each for each in tree.body if isinstance(each, ast.Import | ast.ImportFrom)]
-        graph[module] = {each.module for each in imports(tree, frozenset(trees))} & trees.keys()
-    assert set(TopologicalSorter(graph).static_order()) == set(trees)
+@pytest.mark.parametrize("place", ["", "if TYPE_CHECKING:\n    ", "def late():\n    "])
+def test_a_circle_of_imports_is_found(place: str) -> None:
+    tree = {
+        "raftcluster/node/a.py": "from raftcluster.node import b",
+        "raftcluster/node/b.py": "from raftcluster.node.c import C",
+        "raftcluster/node/c.py": f"{place}import raftcluster.node.a",
+    }
+    (found,) = violations(tree)
+    assert "a circle of imports" in found and "raftcluster.node.c -> raftcluster.node.a" in found

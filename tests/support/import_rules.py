@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import sys
 from collections.abc import Iterator, Mapping
+from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
 PURE_MODULES = (
@@ -131,6 +132,12 @@ def violations(library: Mapping[str, str]) -> list[str]:
         for line, name in _forbidden_names(trees[module]) if module != ADAPTER else ():
             if name != "import_module" or module not in BY_NAME:
                 found.append(f"{paths[module]}:{line}: {name} belongs to {ADAPTER}")
+    try:
+        TopologicalSorter({module: [each.module for each in used[module]] for module in used}).prepare()
+    except CycleError as error:
+        first, second, *others = reversed(error.args[1])
+        line = next(each.line for each in used[first] if each.module == second)
+        found.append(f"{paths[first]}:{line}: a circle of imports: {' -> '.join([first, second, *others])}")
     return found
 
 
