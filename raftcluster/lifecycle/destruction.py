@@ -190,6 +190,17 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
         recorder.close()
 
 
+def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft: Nft | None) -> None:
+    """If the directory is marked, `finish` it and raise `Refusal`."""
+    if cleanup.is_marked(path):
+        finish(path, outlet=outlet, nft=nft)
+        raise Refusal(
+            f"the cluster of {path} was destroyed; what was left of it here has been removed",
+            subject=str(path),
+            remedy="raftcluster init or join makes a new one",
+        )
+
+
 def bury(
     path: str | os.PathLike[str], tombstone: bytes, *, outlet: SystemLog | None = None, nft: Nft | None = None
 ) -> str:

@@ -7,10 +7,11 @@ node of another cluster, or another product, on such a host answers as well (see
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from typing import Final
 
+from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.ports import Address, Peer
@@ -26,18 +27,15 @@ def ask(address: Address, cluster_id: str) -> bytes | None:
 
     Raises `Unavailable`, `LinkRefused`, `FrameError`.
     """
-    stream = dial_any_cluster(address)
-    try:
+    with closing(dial_any_cluster(address)) as stream:
         stream.receive()
         stream.send({"tombstone": cluster_id})
         answer = stream.receive()
-    finally:
-        stream.close()
     found = answer.get("answer") if isinstance(answer, dict) else None
     return found if isinstance(found, bytes) else None
 
 
-class TombstoneSearch:
+class TombstoneSearch(Background):
     """One per node, with a thread of its own. Thread: any."""
 
     def __init__(
@@ -55,19 +53,9 @@ class TombstoneSearch:
         `on_found(tombstone, source)` verifies a tombstone and acts on it. It raises `RaftclusterError` for an invalid one: then the
         search goes on. `is_leaderless` may raise `RaftclusterError` if the node has stopped.
         """
+        super().__init__("seek", close_seconds=interval_s)  # A connection attempt ends by itself.
         self._cluster_id, self._peers, self._own = cluster_id, peers, own
         self._is_leaderless, self._on_found, self._interval_s = is_leaderless, on_found, interval_s
-        self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="raftcluster-seek", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def close(self) -> None:
-        """End the thread; a connection attempt ends by itself. Idempotent."""
-        self._closed.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(self._interval_s)
 
     def look(self) -> None:
         """One round, until a valid tombstone is found. Raises `StorageFailed` if this node cannot read its peers."""

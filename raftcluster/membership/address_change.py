@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 from collections.abc import Callable
+from contextlib import closing
 from ipaddress import ip_address
 from typing import Any, Final
 
 from raftcluster.arguments import to_address
+from raftcluster.background import Background
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.host import Host
@@ -76,27 +77,15 @@ def _address(stored: list[Any]) -> Address:
     return host, port
 
 
-class AddressAnnouncer:
+class AddressAnnouncer(Background):
     """Announces this node's address, on a thread of its own, until the cluster knows it; only when node.json asks for
     it."""
 
     def __init__(
         self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]
     ) -> None:
+        super().__init__(f"move-{host.name}", is_needed=bool(node.get("announce")))
         self._host, self._directory, self._node, self._open = host, directory, node, open_stream
-        self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-move-{host.name}", daemon=True)
-
-    def start(self) -> None:
-        """Start the thread if there is an address to announce."""
-        if self._node.get("announce"):
-            self._thread.start()
-
-    def close(self) -> None:
-        """Stop, after the current request. Idempotent."""
-        self._closed.set()
-        if self._thread.is_alive():
-            self._thread.join()
 
     def _run(self) -> None:
         address = [*self._node["advertise"]]
@@ -125,18 +114,12 @@ class AddressAnnouncer:
             if self._closed.is_set():
                 return
             try:
-                stream = self._open(peer, "join")
-            except RaftclusterError as error:
-                log.debug("%s cannot be reached: %s", peer, error)
-                continue
-            try:
-                stream.send({"address": address})
-                if stream.receive(ANSWER_SECONDS) == {"done": True}:
-                    return
+                with closing(self._open(peer, "join")) as stream:
+                    stream.send({"address": address})
+                    if stream.receive(ANSWER_SECONDS) == {"done": True}:
+                        return
             except RaftclusterError as error:
                 log.debug("%s has not recorded the new address: %s", peer, error)
-            finally:
-                stream.close()
 
 
 def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Callable[[str, Address], None]) -> None:

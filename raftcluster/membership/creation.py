@@ -13,6 +13,7 @@ from raftcluster.host import PRODUCT
 from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import MANIFEST, Manifest, ManifestLink
+from raftcluster.membership.node_record import cluster_fields, own_fields
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import SCHEMA, ClusterFacts, product_name
 from raftcluster.membership.tables import check_address, check_name
@@ -57,22 +58,7 @@ def init(
         genesis = first_generation(keystore, GENERATION, facts, name, advertise, product)
         directory.write(GENESIS, pack(attributed(genesis, author, name, reason)))
         keystore.keep(StoredTrust(0, GENERATION, (GENERATION,), {}))
-        directory.write_node(
-            {
-                "node_id": node_id,
-                "name": name,
-                "listen": list(listen),
-                "advertise": list(advertise),
-                "product": product,
-                "cluster_id": cluster_id,
-                "cluster": facts.name,
-                "founder": node_id,
-                "realm": realm,
-                "lab": lab,
-                "firewall": firewall is not None,
-                "before": dict(firewall or {}),
-            }
-        )
+        directory.write_node(own_fields(name, listen, product, firewall) | cluster_fields(facts, node_id, advertise))
     return cluster_id
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
 import time
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -17,6 +16,7 @@ from queue import SimpleQueue
 from typing import Any, Final, Protocol
 
 from raftcluster import failpoints
+from raftcluster.background import Background
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, Unavailable
 from raftcluster.feature_gate import BY_DEFAULT
@@ -106,7 +106,7 @@ class VoterControl(Protocol):
         """Have another voter lead, if this node does. Does not wait for it."""
 
 
-class Reconciler:
+class Reconciler(Background):
     """One per node. A test may call `step` instead of `start`."""
 
     def __init__(
@@ -131,14 +131,9 @@ class Reconciler:
         the reconciler's thread until they succeed: the node has to stop, from another thread; after `on_destroyed` its
         data has to be removed as well. `on_renamed` stores a new name of this node.
         """
-        self._host, self._directory, self._keystore, self._links, self._voters = (
-            host,
-            directory,
-            keystore,
-            links,
-            voters,
-        )
-        self._teardown = teardown
+        super().__init__(f"reconcile-{host.name}", close_seconds=CLOSE_SECONDS)
+        self._host, self._directory, self._keystore = host, directory, keystore
+        self._links, self._voters, self._teardown = links, voters, teardown
         self._tombstone: tuple[bytes, str] | None = None
         self._product, self._features = str(hello["product"]), features
         self._on_destroyed, self._on_removed = on_destroyed, on_removed
@@ -147,11 +142,8 @@ class Reconciler:
         self._trust = keystore.trust()
         """The trust that is on the disk and in force. It is replaced last, so that a step that fails in between is
         repeated."""
-        self._wake = threading.Event()
-        self._closed = threading.Event()
         self._answers: SimpleQueue[RaftclusterError | None] = SimpleQueue()
         """Receives the outcome of the current proposal."""
-        self._thread: threading.Thread | None = None
         self._troubles: dict[str, str] = {}
         self._relinked: dict[str, float] = {}
         """Peer -> time of the last replacement of its link: once per interval."""
@@ -172,20 +164,12 @@ class Reconciler:
         links.configure(self._trust.peers)
         host.on_apply("cluster", self._applied)
 
-    def start(self) -> None:
-        """Start the thread."""
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-reconcile-{self._host.name}", daemon=True)
-        self._thread.start()
-
     def close(self) -> None:
         """Stop, after the current action. A pending commit is waited for only shortly: without a quorum there is none,
         and otherwise it may come later, as after a crash. Idempotent."""
-        self._closed.set()
-        self._wake.set()
-        if self._thread is not None and self._thread is not threading.current_thread():
-            self._thread.join(CLOSE_SECONDS)
-            self._answers.put(OutcomeUnknown("the node was closed meanwhile", subject=self._host.name))
-            self._thread.join()
+        super().close()
+        self._answers.put(OutcomeUnknown("the node was closed meanwhile", subject=self._host.name))
+        self.join()
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""

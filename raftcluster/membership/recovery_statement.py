@@ -8,13 +8,13 @@ its **old** key, which its former peers know. `RecoveryInquiry` fetches it from 
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Final, Self
 
+from raftcluster.background import Background
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.host import Host
@@ -86,31 +86,26 @@ def public_statement(path: Path) -> dict[str, bytes]:
     return {STATEMENT: file.read_bytes()} if file.exists() else {}
 
 
-class RecoveryInquiry:
+class RecoveryInquiry(Background):
     """Asks members without a link for a recovery statement, over an unauthenticated connection.
 
     Thread: its own, which may wait for hosts that do not answer.
     """
 
     def __init__(self, host: Host, links: Links, *, look_s: float = LOOK_SECONDS) -> None:
+        super().__init__(f"inquiry-{host.name}")
         self._host, self._links, self._look_s = host, links, look_s
-        self._closed = threading.Event()
         self._unlinked: set[str] = set()
         self._asked: dict[str, float] = {}
         self._recovered: dict[str, tuple[str, RecoveryStatement]] = {}
         """Members that belong to another cluster: node id -> name, statement."""
         self._abort: Callable[[], None] = lambda: None
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-inquiry-{host.name}", daemon=True)
-
-    def start(self) -> None:
-        """Start the thread."""
-        self._thread.start()
 
     def close(self) -> None:
         """Stop, and abort the current request."""
         self._closed.set()
         self._abort()
-        self._thread.join()
+        self.join()
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""

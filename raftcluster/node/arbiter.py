@@ -6,12 +6,12 @@ then passes leadership on, so that checks do not wait for a small or distant mac
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster import limits
+from raftcluster.background import Background
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
@@ -21,28 +21,23 @@ ARBITER: Final = "arbiter"
 """The field of node.json and of the hello."""
 
 
+def arbiter_hello(facts: Mapping[str, Any]) -> dict[str, bool]:
+    """The part of the hello by which peers know an arbiter. `facts` is node.json."""
+    return {ARBITER: True} if facts.get(ARBITER) else {}
+
+
 def arbiters(links: Links, facts: Mapping[str, Any]) -> set[str]:
     """The ids of the arbiters among this node and its linked peers. `facts` is node.json."""
     about = {facts["node_id"]: facts, **{peer: link.hello for peer, link in links.links().items()}}
     return {node_id for node_id, each in about.items() if each.get(ARBITER)}
 
 
-class Arbiter:
+class Arbiter(Background):
     """Passes leadership on, if this node is an arbiter. Thread: its own."""
 
     def __init__(self, runtime: Runtime, links: Links, facts: Mapping[str, Any]) -> None:
+        super().__init__("arbiter", is_needed=bool(facts.get(ARBITER)))
         self._runtime, self._links, self._facts = runtime, links, facts
-        self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="raftcluster-arbiter", daemon=True)
-
-    def start(self) -> None:
-        if self._facts.get(ARBITER):
-            self._thread.start()
-
-    def close(self) -> None:
-        self._closed.set()
-        if self._thread.is_alive():
-            self._thread.join()
 
     def _run(self) -> None:
         while not self._closed.wait(limits.ARBITER_LOOK_SECONDS):

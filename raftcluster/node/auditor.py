@@ -15,14 +15,17 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
+from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.host import Host
+from raftcluster.hosts.installation import artefact
 from raftcluster.limits import REFUSAL_LOG_SECONDS
 from raftcluster.membership.change_events import ObservedCluster, changes
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.change_feed import MACHINES, ChangeFeed
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.ports import Address
 
 log = logging.getLogger("raftcluster.events")
 
@@ -42,8 +45,8 @@ Leadership = Callable[[], tuple[str | None, int]]
 """(leader's id or None, term); raises `RaftclusterError` when the node has stopped."""
 
 
-class Auditor:
-    """Records one node's events. Thread: any."""
+class Auditor(Background):
+    """Records one node's events; at `close`, also those that are left. Thread: any."""
 
     def __init__(
         self,
@@ -54,18 +57,16 @@ class Auditor:
         label: Callable[[str], str],
     ) -> None:
         """`label` names a member that is not in the tables yet: a joining node hears of the leader first."""
+        super().__init__(f"audit-{host.name}")
         self._label = label
         self._host, self._directory, self._recorder, self._leadership = host, directory, recorder, leadership
         self._posted: SimpleQueue[tuple[str, dict[str, Any]]] = SimpleQueue()
-        self._wake = threading.Event()
-        self._closed = threading.Event()
         self._refused: dict[tuple[str, str], float] = {}
         self._refusing = threading.Lock()  # Guards `_refused`: each joining host has a thread.
         self._leader: tuple[str | None, int] | None = None
         self._leaderless_since = float("inf")
         self._failed = False
         self._last = self._read()
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-audit-{host.name}", daemon=True)
         self._changed = threading.Event()
         self._changed.set()
         self._feed = ChangeFeed(host, directory, recorder)
@@ -77,25 +78,16 @@ class Auditor:
         host.on_apply("config", lambda index: self._new["config"].set())
         host.on_apply("quarantine", lambda index: self._new["quarantine"].set())
 
-    def start(self) -> None:
-        """Begin."""
-        self._thread.start()
-
-    def close(self) -> None:
-        """Record what is left, and end. Idempotent."""
-        self._closed.set()
-        self._wake.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join()
-
-    def wake(self) -> None:
-        """Check leadership and the tables soon."""
-        self._wake.set()
-
     def post(self, name: str, **fields: Any) -> None:
         """Record an event soon; does not wait, so the tick thread may call it."""
         self._posted.put((name, fields))
         self._wake.set()
+
+    def post_start(self, product: str, address: Address) -> None:
+        """Record the node's start, and the artefact if a push has installed its program."""
+        self.post("node-started", version=product, listen="{}:{}".format(*address))
+        if pushed := artefact.running():
+            self.post("node-artefact", artefact=pushed)
 
     def end_with(self, name: str) -> None:
         """Set the event that is recorded last, when the auditor closes."""

@@ -77,4 +77,10 @@ def firewall_reconciler(
         nft=nft,
     )
     reconciler.prepare({peer.node_id: peer.address[0] for peer in keystore.trust().peers.values()})
+    host.on_apply("cluster", lambda index: reconciler.wake())
     return reconciler
+
+
+def invitation_resolver(facts: dict[str, Any]) -> Callable[[str], list[str]] | None:
+    """The look-up of invited names; None for a node without a firewall, which needs no address of them."""
+    return sockets.addresses if facts.get("firewall") else None

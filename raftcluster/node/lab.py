@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
-import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
 
 from raftcluster import limits
+from raftcluster.background import Background
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.greylist.api import Greylist
 
 
-def set_lab(greylist: Greylist, author: str, ending: threading.Event) -> None:
-    """Make that revision unless there is one. Waits for a leader until `ending` is set."""
-    while not ending.is_set():
-        try:
-            if not greylist.settings_revision(consistency="linearizable"):
-                greylist.configure({"lab": True}, reason="init --lab", author=author, expect_revision=0)
-        except (Unavailable, OutcomeUnknown):
-            ending.wait(limits.RESEND_SECONDS)
-            continue
-        except Rejected:
-            pass  # Another revision came first, or the node has stopped.
-        return
+class LabSetting(Background):
+    """Makes that revision on the founder unless there is one, as soon as there is a leader. `facts` is node.json."""
+
+    def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:
+        super().__init__("lab", is_needed=facts["lab"] and facts["founder"] == facts["node_id"])
+        self._greylist, self._author = greylist, facts["name"]
+
+    def _run(self) -> None:
+        with suppress(Rejected):  # Another revision came first, or the node has stopped.
+            while not self._closed.is_set():
+                try:
+                    if not self._greylist.settings_revision(consistency="linearizable"):
+                        self._greylist.configure(
+                            {"lab": True}, reason="init --lab", author=self._author, expect_revision=0
+                        )
+                    return
+                except (Unavailable, OutcomeUnknown):
+                    self._closed.wait(limits.RESEND_SECONDS)

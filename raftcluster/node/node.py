@@ -25,23 +25,23 @@ from raftcluster.apis.leases.api import Leases
 from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.arguments import to_names
+from raftcluster.background import Background
 from raftcluster.codec import Value
-from raftcluster.consensus import messages, pysyncobj_adapter, snapshots
+from raftcluster.consensus import messages, snapshots
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
-from raftcluster.errors import DataVersion, RaftclusterError, Refusal, Rejected, Unavailable
+from raftcluster.errors import DataVersion, RaftclusterError, Rejected, Unavailable
 from raftcluster.feature_gate import BY_DEFAULT, FeatureGate
 from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import PRODUCT, Completion, Consistency
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.hosts.installation import artefact, installed_software
+from raftcluster.hosts.installation import installed_software
 from raftcluster.lifecycle import destruction, machine_record
 from raftcluster.lifecycle.backup import online
 from raftcluster.lifecycle.backup.file import Summary, save, verify
-from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.builtin_machines import FEATURES
 from raftcluster.lifecycle.destruction import ClusterDestruction
@@ -50,28 +50,28 @@ from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.machines.config.rules import override
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.membership import address_change, cleanup, creation
+from raftcluster.membership import address_change
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.cleanup import Teardown
-from raftcluster.membership.features import ASSUMED, check_understood, checked
+from raftcluster.membership.features import check_understood, checked
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
-from raftcluster.membership.records import product_name
 from raftcluster.membership.recovery_statement import RecoveryInquiry, public_statement
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.membership.tombstone import Archive
 from raftcluster.migration import Migration, is_migration
+from raftcluster.node import startup
 from raftcluster.node.activity import Activity
 from raftcluster.node.alarms.monitor import AlarmMonitor
 from raftcluster.node.alarms.sampler import NodeSampler
-from raftcluster.node.arbiter import ARBITER, Arbiter, arbiters
+from raftcluster.node.arbiter import ARBITER, Arbiter, arbiter_hello, arbiters
 from raftcluster.node.audit_log import Audited, read_audit
 from raftcluster.node.auditor import Auditor
 from raftcluster.node.exclusions import Exclusions
-from raftcluster.node.firewall_rules import firewall_reconciler
-from raftcluster.node.lab import set_lab
+from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
+from raftcluster.node.lab import LabSetting
 from raftcluster.node.mail_logs import MailLogs
 from raftcluster.node.overview import Overview
 from raftcluster.node.report_process import make_report
@@ -86,13 +86,11 @@ from raftcluster.records.verification.examination import Examiner, inspectors
 from raftcluster.records.verification.report import VerificationReport
 from raftcluster.records.verification.verifier import Verifier
 from raftcluster.status import ClusterOverview, NodeStatus, OptionalStatus
-from raftcluster.storage import modes
 from raftcluster.storage.directory import DataDirectory, archive
 from raftcluster.storage.local import LocalStore
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.ports import Entry
 from raftcluster.storage.tables import LmdbTableStore
-from raftcluster.transport import mint, sockets
 from raftcluster.transport.handshake import JOIN, LOGS, SNAPSHOT, STATUS, VERIFY
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address
@@ -101,11 +99,10 @@ from raftcluster.transport.stream import Stream
 log = logging.getLogger("raftcluster.node")
 
 T = TypeVar("T")
+ClosableT = TypeVar("ClosableT", DataDirectory, Recorder, LogStore, LmdbTableStore, Mesh, MailLog)
 
 READY_SECONDS = 30.0
 SPOOL = "snapshot.part"
-STARTED = "STARTED"
-"""Says that this node has run: from then on it must have a log."""
 
 
 class NodeSettings(TypedDict, total=False):
@@ -168,59 +165,30 @@ class Node:
         """Build the node part by part and start it; does not wait for a leader. See `open` for the arguments and errors.
 
         No part is given the node itself: each gets the parts that it uses, and those that it may call back only do so once it
-        is started.
+        is started. What is checked and changed in the directory meanwhile is in `startup`.
         """
         resolvers = Nameservers.of(nameservers)
-        if cleanup.is_marked(path):
-            destruction.finish(path, outlet=outlet, nft=nft)
-            raise Refusal(
-                f"the cluster of {path} was destroyed; what was left of it here has been removed",
-                subject=str(path),
-                remedy="raftcluster init or join makes a new one",
-            )
+        destruction.refuse_destroyed(path, outlet, nft)
         self._pid = os.getpid()
         self._closing = threading.Lock()
         self._ending = threading.Event()
         self._closed = False
         self._undo = ExitStack()
         """Ends what was begun, in reverse order; each step is taken whatever another one raises."""
-        other_engine = pysyncobj_adapter.check_version(allow_other=allow_other_engine)
-        self._alarms: dict[str, str] = {} if other_engine is None else {"engine": other_engine}
+        self._alarms = startup.engine_alarms(allow_other_engine)
         try:
             # The data directory is locked: one process has it. It says who this node is.
-            self.directory = directory = DataDirectory.open(path)
-            self._undo.callback(directory.close)
-            check_finished(directory.path)
-            facts, started = directory.read_node(), directory.path / STARTED
-            check_not_removed(directory, facts)
-            if not started.exists():
-                facts = creation.name_product(directory, facts, product)
-            if arbiter is not None and arbiter != facts.get(ARBITER, False):
-                facts[ARBITER] = arbiter
-                directory.write_node(facts)
-            self.facts = facts
-            if exposed := modes.restrict(directory.path):
-                has_key = any(each.suffix == ".key" for each in exposed)
-                advice = "; if the private key may have been read: raftcluster certs rotate" if has_key else ""
-                log.warning("other users had access to files in %s; the modes are put right%s", path, advice)
-
-            # Certificates are renewed by a child process, weeks from now. Mail is answered until then, even if it cannot run.
-            try:
-                mint.check_interpreter()
-            except Refusal as error:
-                self._alarms["interpreter"] = f"this node cannot issue or renew certificates: {error}"
-                log.error("%s", self._alarms["interpreter"])
+            self.directory = directory = self._own(DataDirectory.open(path))
+            self.facts = facts = startup.prepare(directory, product, arbiter)
+            self._alarms |= startup.interpreter_alarms()
 
             # The event log comes before the storage, whose troubles are events.
             self._outlet, self._nft = outlet or SystemLog(), nft
-            self._recorder = Recorder(EventLog(directory.events), facts, self._outlet)
-            self._undo.callback(self._recorder.close)
+            self._recorder = self._own(Recorder(EventLog(directory.events), facts, self._outlet))
 
             # The log has every entry until the tables have it: they must fit together.
-            self._log = LogStore(directory.log)
-            self._undo.callback(self._log.close)
-            self._store = LmdbTableStore(directory.tables, log=lambda: self._log.written)
-            self._undo.callback(self._store.close)
+            self._log = self._own(LogStore(directory.log))
+            self._store = self._own(LmdbTableStore(directory.tables, log=lambda: self._log.written))
             self._log.check_end(self._store.log())
 
             # The state machines: all that the directory was run with before, or acknowledged commands would be lost.
@@ -232,12 +200,10 @@ class Node:
             keystore = Keystore(directory, self.cluster_id, self.id)
             trust = keystore.trust()
             hello = {"product": product, "name": self.name, **self._hello, **public_statement(directory.path)}
-            hello["messages"] = list(messages.ADDED)
-            if self.is_arbiter:
-                hello[ARBITER] = True
+            hello |= {"messages": list(messages.ADDED), **arbiter_hello(facts)}
             listen = (facts["listen"][0], facts["listen"][1])
-            self.mesh = mesh = Mesh(keystore.identity(trust.presented), keystore.roots(trust.trusted), listen, hello)
-            self._undo.callback(mesh.close)
+            identity, roots = keystore.identity(trust.presented), keystore.roots(trust.trusted)
+            self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello))
 
             # The tick thread is every part's way to the replica, which it drives from `start` on.
             self._runtime = host = Runtime(mesh, self.id, self.name)
@@ -260,31 +226,17 @@ class Node:
                 timing=timing,
                 bounds=bounds,
                 observer=Observer(self._on_applied, host.notify_role, self._on_health, self._on_checkpoint),
-                has_run=started.exists(),
+                has_run=startup.has_run(directory),
             )
             self._migrator = Migrator(everything, self._replica.applier, self._store)
             self._on_checkpoint()
-            named = facts.get(ASSUMED, ()) if features is None else to_names(features)
-            understood = checked([*FEATURES, *named, *everything.features])
+            understood = checked([*FEATURES, *to_names(startup.named_features(facts, features)), *everything.features])
             cluster = ClusterTables(self._replica.applier.tables("cluster"))
             check_understood(cluster.enabled(), understood, self.id)
-            if features is None and named:
-                self._alarms["features"] = text = (
-                    f"the restored data needs {', '.join(named)}; name what this program supports with features=[...]"
-                )
-                log.error("%s", text)
-            elif facts.pop(ASSUMED, None):
-                directory.write_node(facts)
+            self._alarms |= startup.settle_features(directory, facts, features)
             mesh.describe({"products": cluster.product_names()})
-            known = cluster.facts()
-            if known is not None and product_name(known.product) == product_name(product) != product_name(
-                facts["product"]
-            ):
-                facts["product"] = product  # it was renamed
-                directory.write_node(facts)
-            if not started.exists():
-                self._log.block()  # the log has its first entry before this node can be asked for a vote
-                directory.write(STARTED, b"")
+            startup.follow_product(directory, facts, cluster.facts(), product)
+            startup.mark_started(directory, self._log)
             self._role_changed = threading.Event()
             host.on_role(self._role_changed.set)
 
@@ -292,8 +244,7 @@ class Node:
             local = LocalStore(directory.local)
             self.notifications, self.quarantine = Notifications(host), Quarantine(host)
             self.config, self.lease = Config(host, local), Leases(host)
-            self.maillog = MailLog(directory.maillog, self.config.local, facts)
-            self._undo.callback(self.maillog.close)
+            self.maillog = self._own(MailLog(directory.maillog, self.config.local, facts))
             self.activity = Activity()
             gate = FeatureGate(self._replica.applier.tables("cluster"))
             self.greylist = Greylist(
@@ -312,8 +263,7 @@ class Node:
 
             # The witness keeps members that were rolled back away from the replica. An excluded node gets no further.
             self._exclusions = Exclusions(directory, facts, self._replica, self._auditor.post)
-            self._exclusions.start()
-            self._undo.callback(self._exclusions.close)
+            self._start(self._exclusions)
 
             # Membership: joining, certificates, and the reconciler, which brings this node in line with the members' table.
             self.teardown = ClusterDestruction(host, directory, mesh.open_stream, self._outlet)
@@ -341,11 +291,9 @@ class Node:
             self._firewall = firewall_reconciler(
                 host, mesh, directory, facts, keystore, self._recorder, nft, self._reconciler.address
             )
-            resolve = sockets.addresses if self._firewall else None
-            self.members, self.tokens = (
-                Members(host, resolve, voters.quorum, self._on_moved, understood, self._on_renaming),
-                Tokens(host),
-            )
+            resolve = invitation_resolver(facts)
+            self.members = Members(host, resolve, voters.quorum, self._on_moved, understood, self._on_renaming)
+            self.tokens = Tokens(host)
 
             # What members ask each other for, beyond the links: digests of the tables, mail logs, their status.
             examiner = Examiner(
@@ -389,18 +337,10 @@ class Node:
             )
             machine_record.write(directory, record)  # before the first entry is applied
             host.start(self._replica, witness)
-            self._auditor.post("node-started", version=product, listen="{}:{}".format(*mesh.address))
-            if pushed := artefact.running():
-                self._auditor.post("node-artefact", artefact=pushed)
-            self._auditor.start()
-            self._undo.callback(self._auditor.close)
+            self._auditor.post_start(product, mesh.address)
+            self._start(self._auditor)
             self._undo.callback(host.stop)
-            if (firewall := self._firewall) is not None:
-                host.on_apply("cluster", lambda index: firewall.wake())
-                firewall.start()
-                self._undo.callback(firewall.close)
-            self._reconciler.start()
-            self._undo.callback(self._reconciler.close)
+            self._start(self._firewall, self._reconciler)
 
             # Threads that look after members which do not link: they may have moved, left, or been destroyed.
             self._inquiry = RecoveryInquiry(host, mesh)
@@ -411,29 +351,14 @@ class Node:
                 self.bury,
                 lambda: Archive(archive(path)).find(self.cluster_id),
             )
-            for each in (
-                self._inquiry,
-                address_change.AddressAnnouncer(host, directory, facts, mesh.open_stream),
-                tombstones,
-            ):
-                each.start()
-                self._undo.callback(each.close)
+            announcer = address_change.AddressAnnouncer(host, directory, facts, mesh.open_stream)
+            self._start(self._inquiry, announcer, tombstones)
 
             # Threads that run only if the operator has asked for them.
-            for chosen in (Arbiter(host, mesh, facts), self.backups):
-                chosen.start()
-                self._undo.callback(chosen.close)
+            self._lab = LabSetting(self.greylist, facts)
+            self._start(Arbiter(host, mesh, facts), self.backups, self._lab)
 
-            # The founder of a cluster that was made with `lab` stores that setting.
-            self._lab = threading.Thread(
-                target=set_lab, args=(self.greylist, self.name, self._ending), name="raftcluster-lab", daemon=True
-            )
-            if facts["lab"] and facts["founder"] == self.id:
-                self._lab.start()
-                self._undo.callback(self._lab.join)
-
-            self._monitor.start()
-            self._undo.callback(self._monitor.close)
+            self._start(self._monitor)
 
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):
@@ -443,6 +368,17 @@ class Node:
         except BaseException:
             self._undo.close()
             raise
+
+    def _own(self, part: ClosableT) -> ClosableT:
+        """Close `part` with the node."""
+        self._undo.callback(part.close)
+        return part
+
+    def _start(self, *parts: Background | Exclusions | ScheduledBackups | AlarmMonitor | None) -> None:
+        """Start those of the parts that this node has, and close them with it."""
+        for part in filter(None, parts):
+            part.start()
+            self._undo.callback(part.close)
 
     @classmethod
     def open(
@@ -479,8 +415,7 @@ class Node:
                 view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
                 if view.facts is not None:
                     self._wait_for_defaults(view)
-                    if self._lab.is_alive():
-                        self._lab.join(max(0.0, end - time.monotonic()))
+                    self._lab.join(max(0.0, end - time.monotonic()))
                     return
                 raise Unavailable("the cluster's genesis is not committed yet", subject=self.name)
             except Unavailable as error:
@@ -617,27 +552,6 @@ class Node:
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
         """Call `callback(index)` on the tick thread after each entry with a command for `machine`; it must only signal."""
         self._runtime.on_apply(machine, callback)
-
-    def glance(
-        self,
-        machine: str,
-        read: Callable[[ReadTables, int, float], T],
-        callback: Callable[[T], None],
-        refused: Callable[[RaftclusterError], None],
-    ) -> None:
-        """Read as `query` does, without waiting: `callback(read(tables, cluster_time_ms, staleness_s))`, or `refused(error)`."""
-
-        def look() -> None:
-            try:
-                found = self._runtime.call(
-                    lambda replica: read(replica.applier.tables(machine), replica.time(), replica.queries.staleness())
-                )
-            except RaftclusterError as error:
-                refused(error)
-            else:
-                callback(found)
-
-        threading.Thread(target=look, name="raftcluster-glance", daemon=True).start()
 
     # ---- leadership, status
 

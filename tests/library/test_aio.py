@@ -34,7 +34,6 @@ KEYWORDS = {"wait": "await_"}
 WITHOUT: dict[type, dict[str, str]] = {
     Node: {
         "submit": SIGNALS,
-        "glance": SIGNALS,
         "on_apply": SIGNALS,
         "open": "begins before there is anything: asyncio.to_thread",
         "backup": "writes a file for a while: asyncio.to_thread",

@@ -10,7 +10,6 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from queue import SimpleQueue
 from typing import Any
 
 import lmdb
@@ -63,12 +62,6 @@ def test_a_command_counts_once_and_is_seen_everywhere(cluster: Cluster) -> None:
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency="linearizable") == b"9"
         assert eventually(lambda n=node: n.query("counter", lambda t, now: t.get("totals", b"a")) == b"9")  # type: ignore[misc]
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency=30.0) is not None
-
-
-def test_a_read_that_does_not_wait_says_how_old_its_state_may_be(cluster: Cluster) -> None:
-    found: SimpleQueue[Any] = SimpleQueue()
-    cluster.nodes[0].glance("counter", lambda tables, now, age: (now > 0, age >= 0), found.put, found.put)
-    assert found.get(timeout=30) == (True, True)
 
 
 def test_the_same_request_id_counts_once(cluster: Cluster) -> None:

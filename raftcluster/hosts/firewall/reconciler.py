@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.hosts.firewall.foreign_rules import obstacles
 from raftcluster.hosts.firewall.nft import Nft
@@ -63,8 +64,11 @@ class WantedRules:
     """New places of members whose change of address is not committed yet."""
 
 
-class FirewallReconciler:
-    """One per node with a firewall. Thread: any but the tick thread, which may call `wake` alone."""
+class FirewallReconciler(Background):
+    """One per node with a firewall. Thread: any but the tick thread, which may call `wake` alone.
+
+    The table stays after `close`: the port needs no less protection while no node listens.
+    """
 
     def __init__(
         self,
@@ -79,19 +83,17 @@ class FirewallReconciler:
         interval_s: float = INTERVAL_SECONDS,
     ) -> None:
         """`look` returns the wanted rules; it may raise `RaftclusterError` if the node does not know them yet."""
+        super().__init__("firewall", close_seconds=CLOSE_SECONDS)
         self.table, self.port = table, port
         self._directory, self._look, self._note, self._resolve = directory, look, note, resolve
         self._nft = nft or Nft()
         self._interval_s = interval_s
         self._known = self._stored()
-        self._wake = threading.Event()
-        self._closed = threading.Event()
         self._lock = threading.Lock()
         self._prepared: WantedRules | None = None
         """The rules of a table that `prepare` has created, until `look` succeeds."""
         self._troubles: dict[str, str] = {}
         self._state: dict[str, Any] = {}
-        self._thread = threading.Thread(target=self._run, name="raftcluster-firewall", daemon=True)
 
     def prepare(self, members: Mapping[str, str]) -> None:
         """Create the table unless it exists, before the node listens. Does not wait for name servers."""
@@ -103,20 +105,6 @@ class FirewallReconciler:
                     self._create(self._wanted_table(self._prepared))
             except Refusal as error:
                 self._fail(error)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def wake(self) -> None:
-        """Compare now."""
-        self._wake.set()
-
-    def close(self) -> None:
-        """End the thread. The table stays: the port needs no less protection while no node listens. Idempotent."""
-        self._closed.set()
-        self._wake.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(CLOSE_SECONDS)
 
     def troubles(self) -> dict[str, str]:
         """Alarms: stable code -> text."""

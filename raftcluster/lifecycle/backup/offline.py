@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, Self
 
@@ -54,13 +55,9 @@ class StoppedNode:
         features: Collection[str] | None = None,
     ) -> None:
         self._directory = directory
-        self._log = LogStore(directory.log)
-        try:
-            self._store = LmdbTableStore(directory.tables, log=lambda: self._log.written)
-        except BaseException:
-            self._log.close()
-            raise
-        try:
+        with ExitStack() as opened:
+            self._log = opened.enter_context(closing(LogStore(directory.log)))
+            self._store = opened.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self._log.written)))
             self._record = machine_record.check(directory, machines, self._log, self._store)
             self._load(machines, founders)
             if missing := missing_features(self.view().enabled, features):
@@ -69,9 +66,7 @@ class StoppedNode:
                     subject=str(directory.path),
                     remedy="use the version that ran here; an embedding program names its own with features=[...]",
                 )
-        except BaseException:
-            self.close()
-            raise
+            opened.pop_all()
 
     def _load(self, machines: MachineSet, founders: Iterable[str]) -> None:
         image = self._log.load()

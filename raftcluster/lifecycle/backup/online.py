@@ -16,6 +16,7 @@ from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.host import Consistency
 from raftcluster.lifecycle.backup.file import BackupHeader, pieces
+from raftcluster.membership.api import facts_of
 from raftcluster.membership.tables import ClusterView
 from raftcluster.storage.ports import TableStore
 
@@ -42,10 +43,9 @@ def content(
     """
     end = time.monotonic() + deadline
     view = runtime.query("cluster", ClusterView.read, consistency=consistency, deadline=deadline)
-    if view.facts is None:
-        raise Unavailable("the cluster has no genesis yet", subject="cluster", remedy="ask again in a moment")
+    facts = facts_of(view)
     if view.destruction is not None:
-        raise Rejected("the cluster is being destroyed", subject=view.facts.name)
+        raise Rejected("the cluster is being destroyed", subject=facts.name)
     index = runtime.call(lambda replica: replica.engine.applied)
     while runtime.call(_checkpoint) < index:
         if time.monotonic() >= end:
@@ -59,11 +59,11 @@ def content(
     assert snapshot is not None, "a checkpoint was written"
     post("backup-taken", index=snapshot.index)
     header = BackupHeader(
-        view.facts.cluster_id,
-        view.facts.name,
-        view.facts.product,
-        view.facts.realm,
-        view.facts.lab,
+        facts.cluster_id,
+        facts.name,
+        facts.product,
+        facts.realm,
+        facts.lab,
         str(node["name"]),
         dict(schema),
         snapshot.index,

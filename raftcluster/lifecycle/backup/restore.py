@@ -32,6 +32,7 @@ from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
 from raftcluster.membership.features import ASSUMED, ON_REQUEST
 from raftcluster.membership.keystore import Keystore, StoredTrust
+from raftcluster.membership.node_record import cluster_fields, own_fields
 from raftcluster.membership.records import product_name
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.migration import Migration
@@ -109,18 +110,8 @@ def restore(
             index = state.last[0] + 1
         keystore.keep(StoredTrust(revision, generation, (generation,), {}))
         about = {
-            "node_id": node_id,
-            "name": node,
-            "listen": list(listen),
-            "advertise": list(advertise),
-            "product": product,
-            "cluster_id": cluster_id,
-            "cluster": name,
-            "founder": node_id,
-            "realm": facts.realm,
-            "lab": facts.lab,
-            "firewall": before is not None,
-            "before": dict(before or {}),
+            **own_fields(node, listen, product, before),
+            **cluster_fields(facts, node_id, advertise),
             "restored_from": {"cluster_id": summary.cluster_id, "index": summary.index, "sha256": summary.sha256},
         }
         if features is None and (unnamed := [each for each in summary.features if not each.startswith(ON_REQUEST)]):

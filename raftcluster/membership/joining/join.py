@@ -54,6 +54,7 @@ from raftcluster.membership.joining.join_protocol import (
 )
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.manifests import ManifestLink
+from raftcluster.membership.node_record import cluster_fields, own_fields
 from raftcluster.membership.records import SCHEMA, rejected
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.migration import targets
@@ -188,7 +189,7 @@ def join(
                     claim = [former.node_id, token.public_key()]
                     proofs = key_proofs(former.keys, pack([REJOIN_CONTEXT, *claim, message]))
                     bundle = former.exchange(stream, {**asked, "former": [*claim, proofs]}, progress, on_trial)
-            node = node_facts(name, listen, product, firewall)
+            node = own_fields(name, listen, product, firewall)
             if arbiter:
                 node["arbiter"] = True
             joined = store_member(bundle, directory, keystore, node_id, node, partial(_from_token, token))
@@ -258,12 +259,6 @@ def _from_token(token: Token, links: Sequence[ManifestLink]) -> list[ManifestLin
 # ---- the data directory of a joiner
 
 
-def node_facts(name: str, listen: Address, product: str, firewall: Mapping[str, Any] | None) -> dict[str, Any]:
-    """The part of node.json that the node knows by itself."""
-    own = {"name": name, "listen": list(listen), "product": product}
-    return {**own, "firewall": firewall is not None, "before": dict(firewall or {})}
-
-
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     """A new directory, or one that an earlier attempt to join has begun."""
     return DataDirectory.begin(path, lambda root: (root / "join.json").exists())
@@ -298,18 +293,7 @@ def store_member(
     if advertised is None:
         raise FrameError("the bundle does not name the node that has joined", subject="bundle")
     bundle.store(keystore, node_id, known_part)
-    directory.write_node(
-        {
-            **node,
-            "node_id": node_id,
-            "cluster_id": facts.cluster_id,
-            "cluster": facts.name,
-            "founder": facts.founder,
-            "advertise": [advertised.host, advertised.port],
-            "realm": facts.realm,
-            "lab": facts.lab,
-        }
-    )
+    directory.write_node(node | cluster_fields(facts, node_id, (advertised.host, advertised.port)))
     keystore.forget([UNNUMBERED])
     (directory.path / "join.json").unlink(missing_ok=True)
     names = sorted(each.name for each in bundle.members)
@@ -377,7 +361,7 @@ def write_request(
         made = JoinRequestFile(
             node_id, name, *advertise, product, SCHEMA, realm, dict(machines), checked(features), pem
         )
-        directory.write("request.json", json.dumps(node_facts(name, listen, product, firewall)).encode())
+        directory.write("request.json", json.dumps(own_fields(name, listen, product, firewall)).encode())
         key = keystore.keys().get(UNNUMBERED)
         if key is None:
             raise damaged(directory.certificates(UNNUMBERED), "there is no key for the request")

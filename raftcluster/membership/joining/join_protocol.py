@@ -18,6 +18,7 @@ on another connection or for another key.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
@@ -200,8 +201,7 @@ def request_chain(
     another cluster than `cluster_id`, and `Unavailable` for any other refusal, since an unauthenticated host proves
     nothing; `LinkRefused`, `FrameError`.
     """
-    stream = dial_untrusted(address, hello)
-    try:
+    with closing(dial_untrusted(address, hello)) as stream:
         theirs = stream.greeting["cluster"]
         if cluster_id is not None and theirs != cluster_id:
             raise OtherCluster(
@@ -222,8 +222,6 @@ def request_chain(
         if not isinstance(answer, dict) or not isinstance(answer.get("chain"), list):
             raise FrameError("the answer is no chain of manifests", subject=stream.address)
         return [ManifestLink.check(values) for values in answer["chain"]]
-    finally:
-        stream.close()
 
 
 def receive_bundle(

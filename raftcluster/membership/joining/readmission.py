@@ -15,7 +15,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -124,21 +124,17 @@ class ReadmissionClient:
 
     def _check_member(self, address: Address, root: bytes) -> None:
         """Raise the peer's refusal when this node is no member any more."""
-        stream = dial_rooted(address, root, self._hello, allow_expired=True)
-        try:
+        with closing(dial_rooted(address, root, self._hello, allow_expired=True)) as stream:
             stream.receive()
             stream.send({"member": self._node_id})
             answer = stream.receive()
-        finally:
-            stream.close()
         if isinstance(answer, dict) and "refused" in answer:
             raise refusal(answer)
 
     def _request_bundle(
         self, address: Address, root: bytes, known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]]
     ) -> StoredTrust:
-        stream = dial_rooted(address, root, self._hello, allow_expired=True)
-        try:
+        with closing(dial_rooted(address, root, self._hello, allow_expired=True)) as stream:
             challenge = field(stream.receive(), "nonce", bytes)
             own = secrets.token_bytes(NONCE_BYTES)
             assert stream.peer_certificate is not None, "dial_rooted has verified one"
@@ -154,8 +150,6 @@ class ReadmissionClient:
             stream.send({"stored": True})
             log.info("readmitted with generation %d", bundle.generation)
             return trust
-        finally:
-            stream.close()
 
 
 def _extended(before: list[ManifestLink], known: ManifestLink, links: Sequence[ManifestLink]) -> list[ManifestLink]:

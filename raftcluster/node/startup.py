@@ -1,0 +1,96 @@
+"""The checks and changes of a data directory while its node starts. `facts` is node.json, which is changed in place."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Any, Final
+
+from raftcluster.consensus import pysyncobj_adapter
+from raftcluster.errors import Refusal
+from raftcluster.lifecycle.backup.offline import check_finished
+from raftcluster.membership import creation
+from raftcluster.membership.features import ASSUMED
+from raftcluster.membership.reconciler import check_not_removed
+from raftcluster.membership.records import ClusterFacts, product_name
+from raftcluster.node.arbiter import ARBITER
+from raftcluster.storage import modes
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.log import LogStore
+from raftcluster.transport import mint
+
+log = logging.getLogger("raftcluster.node")
+
+STARTED: Final = "STARTED"
+"""Says that this node has run: from then on it must have a log."""
+
+
+def prepare(directory: DataDirectory, product: str, arbiter: bool | None) -> dict[str, Any]:
+    """Return node.json, with the arguments that are stored. Raises `Refusal` and its kinds if no node may start here."""
+    check_finished(directory.path)
+    facts = directory.read_node()
+    check_not_removed(directory, facts)
+    if not has_run(directory):
+        facts = creation.name_product(directory, facts, product)
+    if arbiter is not None and arbiter != facts.get(ARBITER, False):
+        facts[ARBITER] = arbiter
+        directory.write_node(facts)
+    if exposed := modes.restrict(directory.path):
+        has_key = any(each.suffix == ".key" for each in exposed)
+        advice = "; if the private key may have been read: raftcluster certs rotate" if has_key else ""
+        log.warning("other users had access to files in %s; the modes are put right%s", directory.path, advice)
+    return facts
+
+
+def engine_alarms(allow_other: bool) -> dict[str, str]:
+    """The alarm about an untested version of the engine. Raises `Refusal` unless that is allowed."""
+    text = pysyncobj_adapter.check_version(allow_other=allow_other)
+    return {} if text is None else {"engine": text}
+
+
+def interpreter_alarms() -> dict[str, str]:
+    """Certificates are renewed by a child process, weeks from now. Mail is answered until then, even if it cannot run."""
+    try:
+        mint.check_interpreter()
+    except Refusal as error:
+        return _alarm("interpreter", f"this node cannot issue or renew certificates: {error}")
+    return {}
+
+
+def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
+    """The embedder's features: those that it names, else those that a restore has assumed."""
+    return facts.get(ASSUMED, ()) if features is None else features
+
+
+def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
+    """End the assumption of features once a program names its own. Returns the alarm that stands until then."""
+    if features is None and (assumed := ", ".join(facts.get(ASSUMED, ()))):
+        return _alarm(
+            "features", f"the restored data needs {assumed}; name what this program supports with features=[...]"
+        )
+    if facts.pop(ASSUMED, None):
+        directory.write_node(facts)
+    return {}
+
+
+def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: ClusterFacts | None, product: str) -> None:
+    """Store the product of this program if the cluster was renamed to it."""
+    if cluster is not None and product_name(cluster.product) == product_name(product) != product_name(facts["product"]):
+        facts["product"] = product
+        directory.write_node(facts)
+
+
+def has_run(directory: DataDirectory) -> bool:
+    return (directory.path / STARTED).exists()
+
+
+def mark_started(directory: DataDirectory, entries: LogStore) -> None:
+    """Record the first start. The log has its first entry before this node can be asked for a vote."""
+    if not has_run(directory):
+        entries.block()
+        directory.write(STARTED, b"")
+
+
+def _alarm(code: str, text: str) -> dict[str, str]:
+    log.error("%s", text)
+    return {code: text}
