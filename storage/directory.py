@@ -200,23 +200,7 @@ class DataDirectory:
         target = self.path / name
         with refusals(target):
             self._make_folder(target.parent)
-            temporary = target.with_name(f".{target.name}.new")
-            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-            try:
-                with os.fdopen(descriptor, "wb") as file:
-                    file.write(data)
-                    file.flush()
-                    os.fsync(file.fileno())
-                if has_failpoints:
-                    failpoints.reach("file.rename.before")
-                temporary.replace(target)
-                if has_failpoints:
-                    failpoints.reach("file.rename.after")
-            except BaseException:
-                with contextlib.suppress(OSError):
-                    temporary.unlink()
-                raise
-            sync_directory(target.parent)
+            replace_file(target, data, has_failpoints=has_failpoints)
 
     def remove(self, name: str) -> None:
         """Remove the file `name`, durably. Raises as `write` does."""
@@ -308,6 +292,27 @@ def read_file(file: Path) -> bytes:
     """Read a regular file. Raises `OSError`."""
     with open_file(file) as opened:
         return opened.read()
+
+
+def replace_file(target: Path, data: bytes, *, has_failpoints: bool = False) -> None:
+    """Write the file `target`, mode 0600, durably and atomically. Raises `OSError`."""
+    temporary = target.with_name(f".{target.name}.new")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        if has_failpoints:
+            failpoints.reach("file.rename.before")
+        temporary.replace(target)
+        if has_failpoints:
+            failpoints.reach("file.rename.after")
+    except BaseException:
+        with contextlib.suppress(OSError):
+            temporary.unlink()
+        raise
+    sync_directory(target.parent)
 
 
 def read_object(file: Path) -> dict[str, Any] | None:

@@ -26,8 +26,8 @@ from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.join import Joined, JoinRequestFile, import_bundle, write_bundle
 from raftcluster.migration import Migration
 from raftcluster.transport.certificates import Token
+from raftcluster.transport.ports import Address
 
-Address = tuple[str, int]
 __all__ = ["import_bundle", "init", "join", "request_certificate", "verify_certificates", "write_bundle"]
 
 

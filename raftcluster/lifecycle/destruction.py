@@ -25,7 +25,9 @@ from raftcluster.membership import cleanup
 from raftcluster.membership.api import administer, facts_of, read
 from raftcluster.membership.cleanup import Teardown
 from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.tombstone import Archive, DestructionStatement, find_tombstone, signers
+from raftcluster.membership.manifest_chain import signers
+from raftcluster.membership.manifests import majority
+from raftcluster.membership.tombstone import Archive, DestructionStatement, find_tombstone
 from raftcluster.records.events.log import EventLog
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.records.events.system_log import SystemLog
@@ -127,7 +129,7 @@ class ClusterDestruction:
         return {
             "event_id": decided.event_id,
             "signed": [names.get(each, each) for each in signed],
-            "needed": len(manifest.voters) // 2 + 1,
+            "needed": majority(len(manifest.voters)),
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),
             "tombstone": str(Archive(archive(self._directory.path)).tombstone(facts.cluster_id)),

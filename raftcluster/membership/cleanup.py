@@ -30,10 +30,11 @@ from raftcluster import failpoints
 from raftcluster.codec import Value
 from raftcluster.errors import StorageRefusal
 from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.manifest_chain import signers
 from raftcluster.membership.manifests import ManifestLink, is_endorsed
 from raftcluster.membership.records import rejected
 from raftcluster.membership.tables import ClusterView
-from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature, signers
+from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.storage.directory import (
     DESTROYED,

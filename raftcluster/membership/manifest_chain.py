@@ -10,7 +10,7 @@ Errors are `Rejected` with a stable code:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from raftcluster.errors import FrameError, Rejected
 from raftcluster.membership.manifests import Manifest, ManifestLink, endorsed, majority
@@ -31,7 +31,7 @@ def first_of(links: Sequence[ManifestLink], root_hash: bytes) -> list[ManifestLi
     manifest."""
     for position, link in enumerate(links):
         if link.root and certificate_hash(link.root) == root_hash:
-            _check_root(link, link.content())
+            check_root(link)
             return list(links[position:])
     raise rejected("chain-unknown", "the chain of manifests has no such root", subject="chain", remedy=REMEDY)
 
@@ -68,24 +68,22 @@ def verify(links: Sequence[ManifestLink], *, cluster_id: str = "") -> Manifest:
     return manifest
 
 
-def endorsers(link: ManifestLink, voters: dict[str, bytes] | Manifest) -> list[str]:
-    """The voters (node id -> fingerprint of the key) whose endorsements of the link are valid."""
-    pins = dict(voters.voters) if isinstance(voters, Manifest) else voters
-    message = endorsed(link.digest)
+def signers(manifest: Manifest, statement: bytes, signatures: Mapping[str, Sequence[bytes]]) -> list[str]:
+    """The manifest's voters whose signatures of the statement are valid."""
     found = []
-    for node_id, (key, signature) in sorted(link.endorsements.items()):
-        if node_id in pins and key_fingerprint(key) == pins[node_id]:
+    for node_id, (public, given) in sorted(signatures.items()):
+        if manifest.voters.get(node_id) == key_fingerprint(public):
             try:
-                verify_key(key, message, signature)
+                verify_key(public, statement, given)
             except Rejected:
                 continue
             found.append(node_id)
     return found
 
 
-def check_root(link: ManifestLink) -> None:
-    """Raise `chain-broken` unless the root is of the link's generation and has signed its manifest."""
-    _check_root(link, link.content())
+def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
+    """The voters of `known` whose endorsements of the link are valid."""
+    return signers(known, endorsed(link.digest), link.endorsements)
 
 
 def _check_succession(before: ManifestLink, known: Manifest, link: ManifestLink, current: Manifest) -> None:
@@ -96,7 +94,7 @@ def _check_succession(before: ManifestLink, known: Manifest, link: ManifestLink,
     if link.root:
         if current.generation <= known.generation:
             raise _broken(current, f"has a root of generation {current.generation} after {known.generation}")
-        _check_root(link, current)
+        check_root(link)
     elif current.generation != known.generation:
         raise _broken(current, "amends another generation")
     found, needed = endorsers(link, known), majority(len(known.voters))
@@ -110,7 +108,9 @@ def _check_succession(before: ManifestLink, known: Manifest, link: ManifestLink,
         )
 
 
-def _check_root(link: ManifestLink, manifest: Manifest) -> None:
+def check_root(link: ManifestLink) -> None:
+    """Raise `chain-broken` unless the root is of the link's generation and has signed its manifest."""
+    manifest = link.content()
     try:
         subject = root_subject(link.root)
         verify_manifest(link.root, link.manifest, link.signature)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, fields
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Final, Self
 
@@ -53,7 +53,7 @@ class RecoveryStatement:
 
     def signed(self, key: bytes, certificate: bytes) -> bytes:
         """The statement, signed with a node's key (PEM), and the certificate (PEM) that the node is known by."""
-        return pack([self._values(), certificate, sign(key, self._message())])
+        return pack([list(astuple(self)), certificate, sign(key, self._message())])
 
     @classmethod
     def checked(cls, data: Value, former_id: str, node_id: str, pins: Collection[bytes]) -> Self | None:
@@ -73,11 +73,8 @@ class RecoveryStatement:
             return None
         return statement
 
-    def _values(self) -> list[Value]:
-        return [getattr(self, field.name) for field in fields(self)]
-
     def _message(self) -> bytes:
-        return pack([CONTEXT, *self._values()])
+        return pack([CONTEXT, *astuple(self)])
 
 
 def public_statement(path: Path) -> dict[str, bytes]:

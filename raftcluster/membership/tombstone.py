@@ -13,7 +13,6 @@ Both are durable before anything is removed. `storage.directory.archive` says wh
 from __future__ import annotations
 
 import logging
-import os
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,14 +21,15 @@ from pathlib import Path
 from typing import Final, Self
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError, Rejected
+from raftcluster.errors import FrameError
 from raftcluster.membership import manifest_chain
-from raftcluster.membership.manifests import Manifest, ManifestLink, majority
+from raftcluster.membership.manifest_chain import signers
+from raftcluster.membership.manifests import ManifestLink, majority
 from raftcluster.membership.records import TableRow, rejected
 from raftcluster.membership.tables import ClusterView
 from raftcluster.records.events.log import files, read
-from raftcluster.storage.directory import EVENTS, archive, neighbours, read_file, sync_directory
-from raftcluster.transport.certificates import key_fingerprint, public_key, sign, verify_key
+from raftcluster.storage.directory import EVENTS, archive, neighbours, read_file, replace_file, sync_directory
+from raftcluster.transport.certificates import public_key, sign
 
 log = logging.getLogger("raftcluster.cluster")
 
@@ -167,19 +167,6 @@ def signature(key: bytes, statement: bytes) -> list[bytes]:
     return [public_key(key), sign(key, statement)]
 
 
-def signers(manifest: Manifest, statement: bytes, signatures: Mapping[str, Sequence[bytes]]) -> list[str]:
-    """The manifest's voters whose signatures of the statement are valid."""
-    found = []
-    for node_id, (public, given) in sorted(signatures.items()):
-        if manifest.voters.get(node_id) == key_fingerprint(public):
-            try:
-                verify_key(public, statement, given)
-            except Rejected:
-                continue
-            found.append(node_id)
-    return found
-
-
 # ---- the archive
 
 
@@ -242,14 +229,7 @@ class Archive:
         if not self.folder.is_dir():
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             sync_directory(self.folder.parent)
-        temporary = target.with_name(f".{target.name}.new")
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(target)
-        sync_directory(self.folder)
+        replace_file(target, data)
 
 
 def archives(directory: Path) -> list[Archive]:

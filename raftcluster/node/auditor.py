@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from typing import Any, Final
 
 from raftcluster.background import Background
@@ -22,7 +22,7 @@ from raftcluster.hosts.installation import artefact
 from raftcluster.limits import REFUSAL_LOG_SECONDS
 from raftcluster.membership.change_events import ObservedCluster, changes
 from raftcluster.membership.tables import ClusterTables, ClusterView
-from raftcluster.node.change_feed import MACHINES, ChangeFeed
+from raftcluster.node.change_feed import MACHINES, ChangeFeed, keep_progress
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.ports import Address
@@ -145,12 +145,9 @@ class Auditor(Background):
             self._feed.report(machines)
 
     def _record_posted(self) -> None:
-        try:
-            while True:
-                name, fields = self._posted.get_nowait()
-                self._recorder.note(name, **fields)
-        except Empty:
-            return
+        while not self._posted.empty():
+            name, fields = self._posted.get()
+            self._recorder.note(name, **fields)
 
     def _compare(self) -> None:
         self._changed.clear()
@@ -164,10 +161,7 @@ class Auditor(Background):
             for name, fields in changes(self._last, seen):
                 self._recorder.note(name, **fields)
         self._last = seen
-        try:
-            self._directory.write(FILE, json.dumps(seen.kept()).encode())
-        except RaftclusterError as error:  # After a restart, events are repeated.
-            log.warning("%s", error)
+        keep_progress(self._directory, FILE, seen.kept())
 
     def _read(self) -> ObservedCluster | None:
         try:

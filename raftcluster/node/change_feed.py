@@ -62,12 +62,12 @@ class ChangeFeed:
             self._reported = self._newest()
             if self._reported["cluster"] == 1:  # The founder reports the creation of the cluster.
                 self._reported["cluster"] = 0
-            self._write(self._reported)
+            keep_progress(self._directory, FILE, self._reported)
         before = dict(self._reported)
         for name, fields in self._changes(self._reported, machines):
             self._recorder.note(name, **fields)
         if self._reported != before:
-            self._write(self._reported)
+            keep_progress(self._directory, FILE, self._reported)
 
     def _newest(self) -> dict[str, int]:
         return {
@@ -192,11 +192,13 @@ class ChangeFeed:
             )
             return None
 
-    def _write(self, reported: dict[str, int]) -> None:
-        try:
-            self._directory.write(FILE, json.dumps(reported).encode())
-        except RaftclusterError as error:  # After a restart, events are repeated.
-            log.warning("%s", error)
+
+def keep_progress(directory: DataDirectory, name: str, progress: object) -> None:
+    """Store how far events are recorded. If that fails, they are repeated after a restart."""
+    try:
+        directory.write(name, json.dumps(progress).encode())
+    except RaftclusterError as error:
+        log.warning("%s", error)
 
 
 def _author_fields(author: str, reason: str, node: str, time: int) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import astuple, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -371,7 +371,8 @@ def test_a_recovery_statement_needs_the_signature_of_its_node(template: Lost, co
     values, certificate, signature = unpack(data)
     forged = replace(said, cluster_id="elsewhere")
     assert (
-        RecoveryStatement.checked(pack([forged._values(), certificate, signature]), template.former, me, pins) is None
+        RecoveryStatement.checked(pack([list(astuple(forged)), certificate, signature]), template.former, me, pins)
+        is None
     )
     for nonsense in (None, b"", 7, pack([]), pack([values, certificate]), pack([values, b"x", b"y"]), pack([7, 7, 7])):
         assert RecoveryStatement.checked(nonsense, template.former, me, pins) is None

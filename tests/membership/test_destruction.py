@@ -20,9 +20,10 @@ from raftcluster.membership.decisions import decide
 from raftcluster.membership.destruction import DESTROY_SECONDS, FAREWELL_SECONDS
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.manifest_chain import signers
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.tables import ClusterTables, ClusterView
-from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature, signers
+from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature
 from raftcluster.records.events.log import EventLog
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.records.events.system_log import SystemLog

@@ -33,6 +33,7 @@ from raftcluster.machines.config.machine import read_revision
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
+from raftcluster.membership.manifests import majority
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.recovery_statement import STATEMENT, RecoveryStatement
@@ -163,7 +164,7 @@ def preview(
                 index - state.commit,
                 me in state.voters,
                 sorted(names.get(each, each) for each in state.voters),
-                len(state.voters) // 2 + 1,
+                majority(len(state.voters)),
                 members,
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),

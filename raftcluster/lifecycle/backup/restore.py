@@ -24,7 +24,7 @@ from raftcluster.host import PRODUCT
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, verify
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
-from raftcluster.lifecycle.bootstrap import Address, firewall_record, own_addresses
+from raftcluster.lifecycle.bootstrap import firewall_record, own_addresses
 from raftcluster.lifecycle.builtin_machines import missing_features
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
@@ -41,6 +41,7 @@ from raftcluster.records.events.recorder import Recorder
 from raftcluster.records.events.system_log import SystemLog
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.tables import LmdbTableStore
+from raftcluster.transport.ports import Address
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ import secrets
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
@@ -163,7 +164,7 @@ def join(
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
         root, stream = _dial(address, token, hello, progress)
-        try:
+        with closing(stream):
             cluster_id = verify_root(root)[0]
             keystore = Keystore(directory, cluster_id, node_id)
             request = keystore.request(UNNUMBERED)
@@ -194,8 +195,6 @@ def join(
                 node["arbiter"] = True
             joined = store_member(bundle, directory, keystore, node_id, node, partial(_from_token, token))
             stream.send({"stored": True})
-        finally:
-            stream.close()
     return joined
 
 
