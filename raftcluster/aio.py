@@ -259,7 +259,7 @@ class Mailbox:
         self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], after: Callable[[], None] = lambda: None
     ) -> None:
         """`deliver` is called on the loop for each item, `after` when none is left."""
-        self._loop = loop
+        self.loop = loop
         self._deliver, self._after = deliver, after
         self._items: deque[tuple[Any, ...]] = deque()
         self._woken = False
@@ -270,9 +270,9 @@ class Mailbox:
         if not self._woken:
             self._woken = True
             try:
-                self._loop.call_soon_threadsafe(self.drain)
+                self.loop.call_soon_threadsafe(self.drain)
             except RuntimeError:
-                if not self._loop.is_closed():
+                if not self.loop.is_closed():
                     raise
 
     def hold(self) -> None:

@@ -1,6 +1,6 @@
 # Counterparts of api.py, with the steps of decider.py that follow: a check that no rule exempts and that the cluster decides.
 
-cdef Original BEGIN = Original("Greylist._begin")
+cdef Original SUBMIT_MAIL = Original("Greylist._submit")
 cdef Original CHECK = Original("Greylist.submit")
 cdef Terms last_terms = None
 
@@ -18,12 +18,12 @@ cdef Check begin_check(greylist, tuple mail, deadline, double now):
     if known is None or not is_usual_deadline(deadline):
         return None
     if terms is None or terms.current is not known:
-        terms = last_terms = Terms(known, BEGIN.scope["CheckRequest"])
+        terms = last_terms = Terms(known, CHECK.scope["CheckRequest"])
     if not terms.is_usual or mail[5] is not False or mail[6] is not False or mail[8]:
         return None
     if not (is_short(mail[0]) and is_short(mail[2]) and is_short(mail[3]) and (mail[4] is None or is_short(mail[4]))):
         return None
-    if name is not None and (not is_short(name) or name.lower().endswith(BEGIN.scope["PROVIDER_NAMES"])):
+    if name is not None and (not is_short(name) or name.lower().endswith(CHECK.scope["PROVIDER_NAMES"])):
         return None
     if now >= <double>allowed._look and terms.auto_allow and allowed.late:
         return None
@@ -31,7 +31,7 @@ cdef Check begin_check(greylist, tuple mail, deadline, double now):
     check.terms, check.allowed_clients, check.mail, check.node = terms, allowed, mail, greylist._node
     check.greylist, check.decider, check.began = greylist, decider, now
     check.make(greylist._host.id)
-    if check.recipient.startswith(BEGIN.scope["ROLES"]):
+    if check.recipient.startswith(CHECK.scope["ROLES"]):
         return None
     lists = greylist.lists
     if lists.speak:
@@ -44,11 +44,6 @@ cdef Check begin_check(greylist, tuple mail, deadline, double now):
     return check
 
 
-def Greylist__begin(self, mail, deadline):
-    cdef Check check = begin_check(self, <tuple>mail, deadline, time.monotonic())
-    return BEGIN.python(self, mail, deadline) if check is None else check.to_python()
-
-
 def Greylist_submit(
     self, callback, *, client, sender, recipient, client_name=None, instance=None, authenticated=False, spf_pass=False,
     helo="", source="api", deadline=...,
@@ -58,18 +53,26 @@ def Greylist_submit(
     mail = new_named_tuple(
         CHECK.scope["Mail"], (client, client_name, sender, recipient, instance, authenticated, spf_pass, helo, "")
     )
+    submit_check(self, callback, mail, source, deadline)
+
+
+def Greylist__submit(self, callback, mail, source, deadline):
+    submit_check(self, callback, mail, source, deadline)
+
+
+cdef submit_check(self, callback, mail, source, deadline):
     cdef Check check = begin_check(self, <tuple>mail, deadline, time.monotonic())
     if check is None:
-        return self._submit(callback, mail, source, BEGIN.python(self, mail, deadline), deadline)
+        return SUBMIT_MAIL.python(self, callback, mail, source, deadline)
     decider = check.decider
     local = decider._local
     unmerged = () if local is None else local._records._keys
     if not check.terms.is_for_cluster or unmerged is None or check.key in unmerged:
-        return self._submit(callback, mail, source, check.to_python(), deadline)
+        return self._decide(check.to_python(), CHECK.scope["partial"](self._answer, callback, mail, source), deadline)
     check.callback, check.source, check.deadline = callback, source, deadline
     try:
         if check.terms.falls_back_to_local or decider._outage() is not None:
-            deadline = decider._patience(check.terms.current, deadline)
+            deadline = decider._cluster_seconds(check.terms.current, deadline)
         self._host.submit("greylist", check.command, check, id=check.id, deadline=deadline)
     except decider._on_result.__globals__["CANNOT_DECIDE"] as error:
         check(None, error)
@@ -93,7 +96,7 @@ cdef class Check(Request):
             made, end = self.to_python(), self.began + self.deadline
             on_verdict = CHECK.scope["partial"](self.greylist._answer, self.callback, self.mail, self.source)
             if dns is not None:
-                on_verdict = CHECK.scope["partial"](dns._on_decided, made, self.mail, on_verdict, end)
+                on_verdict = CHECK.scope["partial"](dns._review, made, on_verdict, end)
             return self.decider._on_result(made, on_verdict, end, result, error)
         if self.source:
             self.greylist.decided(self.mail, verdict, self.source)

@@ -22,13 +22,14 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from queue import Empty, SimpleQueue
+from typing import Any, Final, cast
 
 from raftcluster import limits
-from raftcluster.aio import twin
+from raftcluster.aio import Mailbox, twin
 from raftcluster.arguments import check_deadline, invalid, to_seconds
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.feature_gate import OPEN, FeatureGate
 from raftcluster.greylist import provider_ranges
 from raftcluster.greylist.allowed_clients import AllowedClients
@@ -49,7 +50,7 @@ from raftcluster.greylist.explanation import explain
 from raftcluster.greylist.lists.api import GreylistLists
 from raftcluster.greylist.lists.index import ALLOWED, LISTED, SILENT
 from raftcluster.greylist.local_decisions import LocalDecisions
-from raftcluster.greylist.local_records import Rows
+from raftcluster.greylist.local_records import Own, Rows
 from raftcluster.greylist.lookups.facts import DnsFacts
 from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.greylist.lookups.service import Lookups
@@ -77,8 +78,11 @@ log = logging.getLogger("raftcluster.greylist")
 
 API: Final = "api"
 """The source of checks in the mail log, unless the caller names another."""
+GRACE_SECONDS: Final = 1.0  # after the deadline, for a node that reports it late
 _NO_ADDRESS: Final = b"\0"
 """A sender that no entry names."""
+
+_Answer = tuple[Verdict | None, RaftclusterError | None]
 
 
 def check_types(mail: Mail) -> None:
@@ -94,6 +98,11 @@ def check_types(mail: Mail) -> None:
             raise invalid(name, given[name], "give text")
 
 
+def _resolve(future: asyncio.Future[Any], *answer: object) -> None:
+    if not future.done():  # A caller that is cancelled does not cancel the decision.
+        future.set_result(answer)
+
+
 class Greylist:
     """Checks, explanations, statistics and settings. Every method may be called from any thread; `submit` also from a node's callback, all
     others wait. Times are in seconds."""
@@ -107,10 +116,11 @@ class Greylist:
         nameservers: Nameservers | None = None,
         gate: FeatureGate = OPEN,
         outage: Callable[[], Outage | None] = lambda: None,
+        is_tick_thread: Callable[[], bool] = lambda: False,
     ) -> None:
         """`local` is the node's own store; without one `on_unavailable = local` defers. `on_decided` writes the mail log, and
         `enable_feature` is `Members.enable_feature`. Without `nameservers` nothing is looked up in DNS."""
-        self._host, self._enable_feature = host, enable_feature
+        self._host, self._enable_feature, self._is_tick_thread = host, enable_feature, is_tick_thread
         self.decided = on_decided
         """Receives each mail, its verdict and the source of the check. Must not block."""
         self._node = node_label(host.id)
@@ -126,9 +136,9 @@ class Greylist:
         self._decider = Decider(host, self._local, self._allowed_clients, gate, outage)
         self.correspondents = Correspondents(host, self._decider)
         """The addresses that local users write to."""
-        self._dns = (
-            None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt, self._repeat)
-        )
+        self._dns = None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt)
+        self._mailbox: Mailbox | None = None
+        """For the event loop that has called `acheck` last."""
 
     def check(
         self,
@@ -149,18 +159,16 @@ class Greylist:
         received, with an empty null sender. `instance` names the SMTP transaction: a repetition for the same recipient in the same
         transaction gets the same verdict and counts once. `helo` is logged, and stands for the null sender in SPF.
         """
+        if self._is_tick_thread():
+            raise Rejected("a callback on the tick thread must not wait", subject="thread", remedy="use submit")
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        request = self._begin(mail, deadline)
-        if isinstance(request, Verdict):
-            verdict = request
-        else:
-            verdict = (
-                self._decider.decide(request, deadline)
-                if self._dns is None
-                else self._dns.decide(request, mail, deadline)
-            )
-        self.decided(mail, verdict, API)
-        return verdict
+        answers: SimpleQueue[_Answer] = SimpleQueue()
+        self._submit(lambda *answer: answers.put(answer), mail, "", deadline)
+        try:
+            answer = answers.get(timeout=deadline + GRACE_SECONDS)
+        except Empty:
+            answer = self._without_node(mail, deadline)
+        return self._logged(mail, *answer)
 
     async def acheck(
         self,
@@ -177,19 +185,20 @@ class Greylist:
     ) -> Verdict:
         """`check` from asyncio."""
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        request = (
-            await asyncio.to_thread(self._begin_afresh, mail, deadline)
-            if self._may_read(mail)
-            else self._begin(mail, deadline)
-        )
-        if isinstance(request, Verdict):
-            verdict = request
-        elif self._dns is None:
-            verdict = await self._decider.adecide(request, deadline)
+        loop, mailbox = asyncio.get_running_loop(), self._mailbox
+        if mailbox is None or mailbox.loop is not loop:
+            mailbox = self._mailbox = Mailbox(loop, _resolve)
+        future: asyncio.Future[_Answer | tuple[()]] = loop.create_future()
+        if self._may_read(mail):
+            await asyncio.to_thread(self._submit_afresh, partial(mailbox.put, future), mail, deadline)
         else:
-            verdict = await self._dns.adecide(request, mail, deadline)
-        self.decided(mail, verdict, API)
-        return verdict
+            self._submit(partial(mailbox.put, future), mail, "", deadline)
+        timer = loop.call_later(deadline + GRACE_SECONDS, _resolve, future)
+        try:
+            answer = await future or await asyncio.to_thread(self._without_node, mail, deadline)
+        finally:
+            timer.cancel()
+        return self._logged(mail, *answer)
 
     @in_c
     def submit(
@@ -214,25 +223,40 @@ class Greylist:
         thread. With an empty `source` the caller calls `decided` itself.
         """
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        self._submit(callback, mail, source, self._begin(mail, deadline), deadline)
-
-    def _submit(
-        self, callback: OnVerdict, mail: Mail, source: str, request: CheckRequest | Verdict, deadline: float
-    ) -> None:
-        on_verdict = partial(self._answer, callback, mail, source)
-        if isinstance(request, Verdict):
-            on_verdict(request, None)
-        elif self._dns is None:
-            self._decider.submit(request, on_verdict, time.monotonic() + deadline)
-        else:
-            self._dns.submit(request, mail, on_verdict, time.monotonic() + deadline)
-
-    def _begin_afresh(self, mail: Mail, deadline: float) -> CheckRequest | Verdict:
-        """`_begin` off the event loop. Reads the settings, so that the next checks on the loop need not."""
-        self._decider.fresh_settings()
-        return self._begin(mail, deadline)
+        self._submit(callback, mail, source, deadline)
 
     @in_c
+    def _submit(self, callback: OnVerdict, mail: Mail, source: str, deadline: float) -> None:
+        """The one way of all checks. Raises `Rejected`."""
+        self._decide(self._begin(mail, deadline), partial(self._answer, callback, mail, source), deadline)
+
+    def _submit_afresh(self, callback: OnVerdict, mail: Mail, deadline: float) -> None:
+        """`_submit` off the event loop. Reads the settings, so that the next checks on the loop need not."""
+        self._decider.fresh_settings()
+        self._submit(callback, mail, "", deadline)
+
+    def _decide(self, request: CheckRequest | Verdict, on_verdict: OnVerdict, deadline: float) -> None:
+        if isinstance(request, Verdict):
+            on_verdict(request, None)
+        else:
+            (self._dns or self._decider).submit(request, on_verdict, time.monotonic() + deadline)
+
+    def _without_node(self, mail: Mail, deadline: float) -> _Answer:
+        """The answer for a caller that has waited in vain, because the tick thread hangs."""
+        if isinstance(request := self._begin(mail, deadline), Verdict):
+            return request, None
+        answers: SimpleQueue[_Answer] = SimpleQueue()
+        error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
+        self._decider.without_cluster(request, lambda *answer: answers.put(answer), error)
+        return answers.get()
+
+    def _logged(self, mail: Mail, verdict: Verdict | None, error: RaftclusterError | None) -> Verdict:
+        """The verdict for a caller that has waited. Raises the error."""
+        if verdict is None:
+            raise cast(RaftclusterError, error)
+        self.decided(mail, verdict, API)
+        return verdict
+
     def _begin(self, mail: Mail, deadline: float) -> CheckRequest | Verdict:
         """The request for the decider; or the verdict, if no look-up is needed. Raises `Rejected`."""
         check_deadline(deadline)
@@ -258,20 +282,10 @@ class Greylist:
             return request
         return self._exempt(reason)
 
-    def _repeat(self, request: CheckRequest, mail: Mail) -> CheckRequest:
-        """The request that follows a deferred one, now that the mail's pool is known."""
-        repetition = CheckRequest(self._host.id, self._node, request.current, mail, self._allowed_clients.allow)
-        repetition.operation = request.operation
-        repetition.next_operation()
-        repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
-        if not request.may_be_allowed:
-            repetition.require_wait()
-        return repetition
-
     def _exempt(self, reason: str) -> Verdict:
         with self._lock:
             self._exempted[reason] += 1
-        return Verdict(PASS, reason, 0, 0, None, False, "")
+        return Verdict(action=PASS, reason=reason)
 
     def _exemption(self, request: CheckRequest, mail: Mail) -> str:
         """The reason why a mail passes without a look-up; SILENT or LISTED when it does not. Sets `request.doubt`."""
@@ -306,7 +320,7 @@ class Greylist:
         return ruling is None or ruling.rule != ALLOWED
 
     def _may_read(self, mail: Mail) -> bool:
-        """True if `_begin` may have to read tables, which waits for the tick thread."""
+        """True if `_submit` may have to read tables, which waits for the tick thread."""
         known = self._decider.known
         return (
             known is None
@@ -315,6 +329,7 @@ class Greylist:
             or self.lists.due
             or self._allowed_clients.late
             or self._decider.is_stale
+            or bool(known.settings.inherited and self._decider.inherited.has_keys(known.settings, mail))
         )
 
     def _answer(
@@ -384,14 +399,11 @@ class Greylist:
             request.require_wait()
         elif self._local is not None:
             self._local.find_allowed_network(request)
-        key = request.key
-        own = None if self._local is None else self._local.find(key)
-        counted = None if self._local is None or settings.replicate else self._local.find_client(request.network)
-        related = [] if self._local is None or settings.replicate else self._local.find_related(request)
-        read = partial(explain, request, ruling, None if settings.replicate else own, counted, related)
+        own = Own() if self._local is None else self._local.find(request)
+        read = partial(explain, request, ruling, Own() if settings.replicate else own)
         explanation = self._host.query(NAME, read, consistency=consistency)
-        explanation["degraded_here"] = self._decider.degraded_of(key)
-        explanation["alone_first_seen_ms"] = None if own is None else own.record.first
+        explanation["degraded_here"] = self._decider.degraded_of(request.key)
+        explanation["alone_first_seen_ms"] = None if own.record is None else own.record.record.first
         return explanation
 
     aexplain = twin(explain)

@@ -14,16 +14,12 @@ If this node has a record of the triplet that is not merged yet, that is merged 
 
 from __future__ import annotations
 
-import asyncio
-import math
 import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
-from queue import SimpleQueue
 from typing import Final
 
 from raftcluster import limits
@@ -35,7 +31,7 @@ from raftcluster.greylist.inherited_records import INHERITED, InheritedRecords
 from raftcluster.greylist.local_decisions import LocalDecisions
 from raftcluster.greylist.reply import to_reply
 from raftcluster.greylist.request import CheckRequest
-from raftcluster.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict, undecided
 from raftcluster.host import Consistency, Host, Outage
 from raftcluster.machine import ReadTables
 from raftcluster.machines.greylist import aliases, check
@@ -47,7 +43,6 @@ from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 DEGRADED_KEPT: Final = 10_000  # triplets whose degraded answers `explain` can count
 CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)  # errors of the node, not of the request
 INSTANCES_KEPT: Final = 10_000  # SMTP transactions whose header is remembered; they take seconds
-GRACE_SECONDS: Final = 1.0  # after the deadline, for a node that reports it late
 FRESH_SECONDS: Final = 1.0  # the greatest age of settings that exempt mail from the check
 OUTAGE_SHARE: Final = 1 / 3  # of its deadline that an outage must have lasted before a check does not wait
 LOCAL_SHARE: Final = 0.2  # of its deadline that is kept at most for a decision by this node
@@ -56,11 +51,16 @@ LEAST_SECONDS: Final = 0.001  # passed on when the deadline is over, so that the
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Receives a verdict, or the `Rejected` of a request that can never be checked."""
 
-_KNOWN: Final = Verdict(PASS, "known", 0, 0, None, False, "")
+_KNOWN: Final = Verdict(action=PASS, reason="known")
 _WITHOUT_WAIT: Final = {
-    passes: Verdict(PASS, reason, 0, 0, None, False, "")
+    passes: Verdict(action=PASS, reason=reason)
     for passes, reason in {check.SERVED: "client", check.KNOWN_SENDER: "sender", check.ANSWER: "correspondent"}.items()
 }
+
+
+def seconds_until(end: float) -> float:
+    """The deadline of a call that must be over at `end`."""
+    return max(LEAST_SECONDS, end - time.monotonic())
 
 
 class Decider:
@@ -78,7 +78,7 @@ class Decider:
         self._given_up: Outage | None = None
         """The outage during which a check has last waited in vain."""
         self._host, self._local, self._allowed_clients = host, local, allowed_clients
-        self._inherited = InheritedRecords(host)
+        self.inherited = InheritedRecords(host)
         self._lock = threading.Lock()
         self._read_at = 0.0
         self._deferral: tuple[bytes, SettingsRevision | None, Verdict] = (b"", None, _KNOWN)
@@ -94,91 +94,30 @@ class Decider:
         """Verdicts since the start that this node gave because `replicate` is off."""
         host.on_apply("cluster", self._on_cluster_changed)
 
-    def decide(self, request: CheckRequest, deadline: float) -> Verdict:
-        """Decide within `deadline` seconds. Raises `Rejected`, also on the tick thread, which must not wait."""
-        end = time.monotonic() + deadline
-        if self._is_for_cluster(request):
-            try:
-                seconds = self._patience(request.current, deadline)
-                result = self._host.propose(NAME, request.command, id=request.operation, deadline=seconds)
-            except CANNOT_DECIDE as error:
-                return self._wait_without_cluster(request, error)
-            verdict = self._verdict(request, result)
-            if verdict is not None:
-                if self._allowed_clients.due:
-                    self._allowed_clients.refresh()
-                return verdict
-        try:
-            return self._future(request, end).result(max(0.0, end - time.monotonic()) + GRACE_SECONDS)
-        except TimeoutError:
-            return self._wait_without_cluster(request, self._no_answer())
-
-    async def adecide(self, request: CheckRequest, deadline: float) -> Verdict:
-        end = time.monotonic() + deadline
-        if self._is_for_cluster(request):
-            try:
-                seconds = self._patience(request.current, deadline)
-                result = await self._host.apropose(NAME, request.command, id=request.operation, deadline=seconds)
-            except CANNOT_DECIDE as error:
-                return await asyncio.to_thread(self._wait_without_cluster, request, error)
-            verdict = self._verdict(request, result)
-            if verdict is not None:
-                if self._allowed_clients.due:
-                    await asyncio.to_thread(self._allowed_clients.refresh)
-                return verdict
-        try:
-            async with asyncio.timeout(max(0.0, end - time.monotonic()) + GRACE_SECONDS):
-                if request.current.settings.inherited:  # The look-up waits for the tick thread.
-                    return await asyncio.wrap_future(await asyncio.to_thread(self._future, request, end))
-                return await asyncio.wrap_future(self._future(request, end))
-        except TimeoutError:
-            return await asyncio.to_thread(self._wait_without_cluster, request, self._no_answer())
-
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """Decide without waiting. Calls `on_verdict` exactly once, possibly before returning; it must not block."""
-        if request.current.settings.inherited and self._inherited.adopt(
-            request, max(LEAST_SECONDS, end - time.monotonic())
-        ):
+        current = request.current
+        if current.settings.inherited and self.inherited.adopt(request, seconds_until(end)):
             on_verdict(INHERITED, None)
-        elif not request.current.replicate:
+        elif not current.replicate:
             full = Unavailable("its own table takes no more", subject=self._host.name)
-            again = partial(self.submit, request, on_verdict, end)
-            self._decide_locally(request, full, lambda verdict: on_verdict(verdict, None), again)
+            self._decide_locally(request, on_verdict, full, partial(self.submit, request, on_verdict, end))
         elif self._local is not None and self._local.may_have(request.key):
-            now, propose = time.monotonic(), partial(self._propose, request, on_verdict, end)
-            self._local.merge_first(request.key, now + self._patience(request.current, end - now), propose)
+            merged_by = time.monotonic() + self._cluster_seconds(current, seconds_until(end))
+            self._local.merge_first(request.key, merged_by, partial(self._propose, request, on_verdict, end))
         else:
             self._propose(request, on_verdict, end)
-
-    def _future(self, request: CheckRequest, end: float) -> Future[Verdict]:
-        future: Future[Verdict] = Future()
-        future.set_running_or_notify_cancel()  # A caller that is cancelled does not cancel the decision.
-
-        def on_verdict(verdict: Verdict | None, error: RaftclusterError | None) -> None:
-            if verdict is not None:
-                future.set_result(verdict)
-            else:
-                future.set_exception(error)
-
-        self.submit(request, on_verdict, end)
-        return future
 
     # --- settings
 
     def fresh_settings(self) -> SettingsRevision:
         """Settings for a check that they may exempt. Such a check is not submitted, so no answer would bring newer ones."""
-        if self.known is None or self.is_stale:
-            return self._read_settings()
-        return self.known
+        return self.refresh_settings() if self.known is None or self.is_stale else self.known
 
     @property
     def is_stale(self) -> bool:
         """True if `fresh_settings` would read."""
         return time.monotonic() > self._read_at + FRESH_SECONDS
-
-    def refresh_settings(self) -> None:
-        """Read the settings after this node has changed them, so that they act from its next check."""
-        self._read_settings()
 
     def read(self, consistency: Consistency) -> SettingsRevision:
         """The settings in the tables. Raises `Unavailable`, `OutcomeUnknown`, `StorageRefusal`."""
@@ -186,8 +125,8 @@ class Decider:
             NAME, lambda tables, _: self._adopt(read_settings(tables), tables), consistency=consistency
         )
 
-    def _read_settings(self) -> SettingsRevision:
-        """The settings in this node's tables; if the node cannot read, the last known ones, or the defaults."""
+    def refresh_settings(self) -> SettingsRevision:
+        """Read the settings in this node's tables; if the node cannot read, the last known ones, or the defaults."""
         self._read_at = time.monotonic()
         try:
             return self.read("local")
@@ -216,17 +155,11 @@ class Decider:
 
     def _on_cluster_changed(self, index: int) -> None:
         if self.known is not None and not self.known.has_aliases:
-            self._read_settings()  # Does not wait: this is the tick thread.
+            self.refresh_settings()  # Does not wait: this is the tick thread.
 
     # --- by the cluster
 
-    def _is_for_cluster(self, request: CheckRequest) -> bool:
-        """True if the cluster decides, and this node has no record to look up or merge first."""
-        if request.current.settings.inherited and self._inherited.keys(request):
-            return False
-        return request.current.replicate and (self._local is None or not self._local.may_have(request.key))
-
-    def _patience(self, current: SettingsRevision, deadline: float) -> float:
+    def _cluster_seconds(self, current: SettingsRevision, deadline: float) -> float:
         """The seconds of `deadline` for which the cluster is waited for.
 
         A check is submitted even if waiting is of no use. Its answer then comes from the tick thread like any other, so that a callback
@@ -247,66 +180,56 @@ class Decider:
         self, request: CheckRequest, on_verdict: OnVerdict, end: float, error: RaftclusterError | None = None
     ) -> None:
         """Submit to the cluster. `error`: this node's record of the triplet could not be merged."""
-        done = partial(self._on_result, request, on_verdict, end)
+        on_result = partial(self._on_result, request, on_verdict, end)
         if error is None:
             try:
-                left = self._patience(request.current, max(LEAST_SECONDS, end - time.monotonic()))
-                self._host.submit(NAME, request.command, done, id=request.operation, deadline=left)
+                seconds = self._cluster_seconds(request.current, seconds_until(end))
+                self._host.submit(NAME, request.command, on_result, id=request.operation, deadline=seconds)
                 return
             except CANNOT_DECIDE as stopped:
                 error = stopped
-        self._without_cluster(request, error, lambda verdict: on_verdict(verdict, None))
+        self.without_cluster(request, on_verdict, error)
 
     def _on_result(
         self,
         request: CheckRequest,
         on_verdict: OnVerdict,
         end: float,
-        result: Value | None,
+        result: Value,
         error: RaftclusterError | None,
     ) -> None:
-        if error is None:
-            verdict = self._verdict(request, result)
-            if verdict is None:
-                self.submit(request, on_verdict, end)
-                return
-            on_verdict(verdict, None)
+        if isinstance(error, CANNOT_DECIDE):
+            self.without_cluster(request, on_verdict, error)
+        elif error is not None:
+            on_verdict(None, error)
+        elif type(result) is bytes:
+            on_verdict(self._verdict(request, result), None)
             if self._allowed_clients.due:
                 self._allowed_clients.refresh()  # Does not wait: this is the tick thread.
-        elif isinstance(error, CANNOT_DECIDE):
-            self._without_cluster(request, error, lambda verdict: on_verdict(verdict, None))
-        else:
-            on_verdict(None, error)
+        else:  # The check was made under older settings than these.
+            _, revision, changes = result
+            request.renew(self._learn(SettingsRevision(revision, changes)))
+            request.next_operation()
+            self.submit(request, on_verdict, end)
 
     # --- by this node
 
-    def _wait_without_cluster(self, request: CheckRequest, error: RaftclusterError) -> Verdict:
-        verdicts: SimpleQueue[Verdict] = SimpleQueue()
-        self._without_cluster(request, error, verdicts.put)
-        return verdicts.get()
-
-    def _without_cluster(
-        self, request: CheckRequest, error: RaftclusterError, on_verdict: Callable[[Verdict], None]
-    ) -> None:
+    def without_cluster(self, request: CheckRequest, on_verdict: OnVerdict, error: RaftclusterError) -> None:
+        """Decide as `on_unavailable` says. May wait for the tick thread."""
         outage = self._outage()
         if outage is not None and time.monotonic() - outage.since >= limits.OUTAGE_SECONDS:
             self._given_up = outage  # A majority that has only just returned gets the time for its election.
-        current = self._read_settings()
+        current = self.refresh_settings()
         settings = current.settings
         if settings.replicate and settings.on_unavailable != "local":
-            on_verdict(self._undecided(request, settings, settings.without_cluster(), error))
+            on_verdict(self._undecided(request, settings, settings.without_cluster(), error), None)
             return
         if current.revision != request.current.revision:
             request.renew(current)
-        again = partial(self._without_cluster, request, error, on_verdict)
-        self._decide_locally(request, error, on_verdict, again)
+        self._decide_locally(request, on_verdict, error, partial(self.without_cluster, request, on_verdict, error))
 
     def _decide_locally(
-        self,
-        request: CheckRequest,
-        error: RaftclusterError,
-        on_verdict: Callable[[Verdict], None],
-        again: Callable[[], None],
+        self, request: CheckRequest, on_verdict: OnVerdict, error: RaftclusterError, again: Callable[[], None]
     ) -> None:
         """Decide by this node's own table. `error` is the verdict's reason when that is full; `again` is called after a change of settings."""
 
@@ -316,32 +239,24 @@ class Decider:
                 again()
             elif answer is None:
                 settings = request.current.settings
-                on_verdict(self._undecided(request, settings, PASS if settings.training else DEFER, error))
+                on_verdict(self._undecided(request, settings, PASS if settings.training else DEFER, error), None)
             elif request.current.replicate:
-                on_verdict(self._count_degraded(request, replace(self._meaning(request, answer), degraded=True)))
+                on_verdict(self._count_degraded(request, replace(self._meaning(request, answer), degraded=True)), None)
             else:
                 verdict = self._meaning(request, answer)
                 with self._lock:
                     self.unshared[verdict.action] += 1
-                on_verdict(verdict)
+                on_verdict(verdict, None)
 
         if self._local is None:
             on_decided(None)
         else:
             self._local.decide(request, on_decided)
 
-    def _no_answer(self) -> Unavailable:
-        return Unavailable("the node is silent", subject=self._host.name)
-
     # --- verdicts
 
-    def _verdict(self, request: CheckRequest, result: Value) -> Verdict | None:
-        """The verdict for the state machine's result; None when the request was renewed and must be submitted again."""
-        if type(result) is not bytes:
-            _, revision, changes = result
-            request.renew(self._learn(SettingsRevision(revision, changes)))
-            request.next_operation()
-            return None
+    def _verdict(self, request: CheckRequest, result: bytes) -> Verdict:
+        """The verdict for the state machine's result."""
         known, under, verdict = self._deferral
         if known == result and under is request.current and not request.is_access_line:
             return verdict
@@ -361,23 +276,16 @@ class Decider:
             if before:
                 return _KNOWN
             header = self._header(request, delayed // 1000)
-            return Verdict(PASS, "waited", 0, delayed // 1000, header, False, "")
+            return Verdict(action=PASS, reason="waited", delayed_seconds=delayed // 1000, header=header)
         current, seconds = request.current, -(-left // 1000)
         reason = "new" if left == request.waits.delay else "early"
         if current.settings.training:
-            return Verdict(PASS, reason, seconds, 0, None, False, "", True)
-        return Verdict(
-            DEFER, reason, seconds, 0, None, False, to_reply(current.settings.text, seconds, request.recipient)
-        )
+            return Verdict(action=PASS, reason=reason, seconds_left=seconds, training=True)
+        text = to_reply(current.settings.text, seconds, request.recipient)
+        return Verdict(action=DEFER, reason=reason, seconds_left=seconds, text=text)
 
     def _undecided(self, request: CheckRequest, settings: Settings, action: Action, error: RaftclusterError) -> Verdict:
-        """The verdict when neither the cluster nor this node has decided."""
-        if action == PASS:
-            return self._count_degraded(request, Verdict(PASS, error.code, 0, 0, None, True, ""))
-        seconds = math.ceil(settings.delay)
-        verdict = Verdict(
-            DEFER, error.code, seconds, 0, None, True, to_reply(settings.text, seconds, request.recipient)
-        )
+        verdict = undecided(action, error.code, settings.delay, settings.text, request.recipient)
         return self._count_degraded(request, verdict)
 
     def _count_degraded(self, request: CheckRequest, verdict: Verdict) -> Verdict:

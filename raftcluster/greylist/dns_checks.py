@@ -13,18 +13,16 @@ Without an answer nothing changes. A pass does not exempt by default, because sp
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
-from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final
+from queue import SimpleQueue
+from typing import Final
 
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError
 from raftcluster.greylist.client_names import is_access_line, is_rented_host
-from raftcluster.greylist.decider import GRACE_SECONDS, LEAST_SECONDS, Decider, OnVerdict
+from raftcluster.greylist.decider import Decider, OnVerdict, seconds_until
 from raftcluster.greylist.exemptions import SPF, UNSUSPICIOUS, is_provider_record, suspicion
 from raftcluster.greylist.idn import to_ascii_domain
 from raftcluster.greylist.lookups.facts import ClientAddress, DnsFacts, DnsQuestion, Doubt
@@ -37,75 +35,29 @@ from raftcluster.machines.greylist.rules import PASS
 from raftcluster.machines.greylist.settings import Settings
 
 DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
-_PASSED: Final = Verdict(PASS, SPF, 0, 0, None, False, "")
+_PASSED: Final = Verdict(action=PASS, reason=SPF)
 
 
 class DnsChecks:
     """The `Decider`, with look-ups before and after it. Thread: any; an `end` is a moment of `time.monotonic()`."""
 
-    def __init__(
-        self,
-        lookups: Lookups,
-        decider: Decider,
-        exempt: Callable[[str], Verdict],
-        repeat: Callable[[CheckRequest, Mail], CheckRequest],
-    ) -> None:
-        """`exempt` makes the verdict for a reason; `repeat` the request that follows another one, with more facts about its mail."""
-        self.lookups, self._decider, self._exempt, self._repeat = lookups, decider, exempt, repeat
+    def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
+        """`exempt` makes the verdict for a reason."""
+        self.lookups, self._decider, self._exempt = lookups, decider, exempt
 
-    def decide(self, request: CheckRequest, mail: Mail, deadline: float) -> Verdict:
-        """See `Decider.decide`."""
-        end = time.monotonic() + deadline
-        if request.doubt:
-            if exemption := self._settle(request.doubt, end).result():
-                return exemption
-            deadline = _left(end)
-        verdict = self._decider.decide(request, deadline)
-        if verdict.seconds_left and (review := self._reviewed(request, mail, verdict, end)):
-            with suppress(TimeoutError):
-                return review.result(_left(end) + GRACE_SECONDS)
-        return verdict
-
-    async def adecide(self, request: CheckRequest, mail: Mail, deadline: float) -> Verdict:
-        end = time.monotonic() + deadline
-        if request.doubt:
-            if exemption := await asyncio.wrap_future(self._settle(request.doubt, end)):
-                return exemption
-            deadline = _left(end)
-        verdict = await self._decider.adecide(request, deadline)
-        if verdict.seconds_left and (review := self._reviewed(request, mail, verdict, end)):
-            with suppress(TimeoutError):
-                return await asyncio.wait_for(asyncio.wrap_future(review), _left(end) + GRACE_SECONDS)
-        return verdict
-
-    def submit(self, request: CheckRequest, mail: Mail, on_verdict: OnVerdict, end: float) -> None:
+    def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """See `Decider.submit`."""
-        if request.doubt:
-            self._settle(request.doubt, end).add_done_callback(partial(self._on_settled, request, on_verdict, end))
-        else:
-            self._decider.submit(request, partial(self._on_decided, request, mail, on_verdict, end), end)
+        if (exemption := request.doubt) is None:
+            self._decider.submit(request, partial(self._review, request, on_verdict, end), end)
+            return
 
-    def _on_settled(
-        self, request: CheckRequest, on_verdict: OnVerdict, end: float, settled: Future[Verdict | None]
-    ) -> None:
-        if exemption := settled.result():
-            on_verdict(exemption, None)
-        else:
-            self._decider.submit(request, on_verdict, end)
+        def on_facts(facts: DnsFacts) -> None:
+            if objection(facts):
+                self._decider.submit(request, on_verdict, end)
+            else:
+                on_verdict(self._exempt(exemption.reason), None)
 
-    def _on_decided(
-        self,
-        request: CheckRequest,
-        mail: Mail,
-        on_verdict: OnVerdict,
-        end: float,
-        verdict: Verdict | None,
-        error: RaftclusterError | None,
-    ) -> None:
-        if verdict is not None and verdict.seconds_left and (question := self._open_question(request, mail, verdict)):
-            self._review(question, request, mail, verdict, end, on_verdict)
-        else:
-            on_verdict(verdict, error)
+        self.lookups.ask(exemption.question, seconds_until(end) * DNS_SHARE, on_facts)
 
     def doubt(self, reason: str, settings: Settings, mail: Mail) -> Doubt | None:
         """The doubt about an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
@@ -118,9 +70,9 @@ class DnsChecks:
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
         """Wait for the answers as long as a check does."""
-        future: Future[DnsFacts] = _running()
-        self.lookups.ask(question, limits.DNS_WAIT_SECONDS, future.set_result)
-        return future.result()
+        answers: SimpleQueue[DnsFacts] = SimpleQueue()
+        self.lookups.ask(question, limits.DNS_WAIT_SECONDS, answers.put)
+        return answers.get()
 
     def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
         """The question for these look-ups; None if the first of them cannot be made."""
@@ -132,44 +84,26 @@ class DnsChecks:
         client = _client_to_ask_about(nameservers, mail.client)
         return None if client is None else DnsQuestion(client, sender, mail.helo or "", zones)
 
-    def _settle(self, doubt: Doubt, end: float) -> Future[Verdict | None]:
-        """The verdict of the exemption; None if DNS objects."""
-        future: Future[Verdict | None] = _running()
-
-        def on_facts(facts: DnsFacts) -> None:
-            future.set_result(None if objection(facts) else self._exempt(doubt.reason))
-
-        self.lookups.ask(doubt.question, _left(end) * DNS_SHARE, on_facts)
-        return future
-
-    def _open_question(self, request: CheckRequest, mail: Mail, deferral: Verdict) -> DnsQuestion | None:
-        """None if DNS cannot change the deferral."""
-        is_open = deferral.reason in ("new", "early") and not request.doubt
-        return self.question_after_deferral(request.current.settings, mail) if is_open else None
-
-    def _reviewed(self, request: CheckRequest, mail: Mail, deferral: Verdict, end: float) -> Future[Verdict] | None:
-        """`_review` for a caller that waits; None if DNS cannot change the deferral."""
-        if (question := self._open_question(request, mail, deferral)) is None:
-            return None
-        future = _running()
-        self._review(question, request, mail, deferral, end, lambda verdict, _: future.set_result(verdict))
-        return future
-
     def _review(
         self,
-        question: DnsQuestion,
         request: CheckRequest,
-        mail: Mail,
-        deferral: Verdict,
-        end: float,
         on_final: OnVerdict,
+        end: float,
+        deferral: Verdict | None,
+        error: RaftclusterError | None,
     ) -> None:
-        """Find the final verdict of a deferred mail."""
-        settings, began = request.current.settings, time.monotonic()
+        """Find the final verdict of a deferred mail. Any other answer of the decider is final."""
+        mail, settings = request.mail, request.current.settings
+        is_open = deferral is not None and deferral.seconds_left and deferral.reason in ("new", "early")
+        question = self.question_after_deferral(settings, mail) if is_open else None
+        if deferral is None or question is None:
+            on_final(deferral, error)
+            return
+        began = time.monotonic()
         has_pools = request.current.has_aliases and settings.pools
 
         def repeat(pool: str, then: OnVerdict, until: float, *, is_vouched: bool = False) -> None:
-            self._decider.submit(self._repeat(request, mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
+            self._decider.submit(request.repeated(mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
 
         def on_facts(facts: DnsFacts) -> None:
             if request.may_be_allowed and is_exempt(settings, mail, facts):
@@ -239,13 +173,3 @@ def _spf_sender(mail: Mail) -> str:
     local, at, domain = (f"postmaster@{mail.helo}" if sender in ("", "<>") else sender).rpartition("@")
     domain = domain.rstrip(".")
     return f"{local}@{to_ascii_domain(domain)}" if at and "." in domain and domain[0] != "[" else ""
-
-
-def _left(end: float) -> float:
-    return max(LEAST_SECONDS, end - time.monotonic())
-
-
-def _running() -> Future[Any]:
-    future: Future[Any] = Future()
-    future.set_running_or_notify_cancel()  # A caller that is cancelled does not cancel the look-up.
-    return future

@@ -7,12 +7,10 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.greylist.inherited_records import INHERITED, inherited_keys, read_inherited
 from raftcluster.greylist.lists.index import ALLOWED, LISTED, NOT_OPTED_IN, OPTED_OUT, SILENT, Ruling
-from raftcluster.greylist.local_records import LocalRecord, OwnRelated, living_client, living_related
+from raftcluster.greylist.local_records import Own, living_client, living_record, living_related
 from raftcluster.greylist.request import CheckRequest
 from raftcluster.machine import ReadTables
 from raftcluster.machines.greylist.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
-from raftcluster.machines.greylist.clients import ClientRecord
-from raftcluster.machines.greylist.machine import read_record
 from raftcluster.machines.greylist.record import node_text
 from raftcluster.machines.greylist.rules import DEFER, PASS, Triplet, decide
 from raftcluster.machines.greylist.tombstones import ActiveTombstones
@@ -24,18 +22,10 @@ _EXEMPTIONS: Final = {
 }
 
 
-def explain(
-    request: CheckRequest,
-    ruling: Ruling,
-    own: LocalRecord | None,
-    counted: ClientRecord | None,
-    own_related: OwnRelated,
-    tables: ReadTables,
-    now: int,
-) -> dict[str, Value]:
+def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
     """The verdict that a check of this triplet would get at `now`, the rule, and the record. For `Host.query`.
 
-    `ruling` is that of the lists; `own`, `counted` and `own_related` are the node's own records, if it decides by them. Keys that
+    `ruling` is that of the lists; `own` are the node's own records, if it decides by them. Keys that
     end in `_ms` are cluster time, those in `_seconds` durations.
     """
     current = request.current
@@ -43,17 +33,17 @@ def explain(
     is_longer = request.waits != current.waits
     delay = request.waits.delay // 1000 if is_longer else settings.delay
     triplet = Triplet(request.network, request.sender, request.recipient)
-    key = request.key
-    record, tombstones = read_record(tables, key), ActiveTombstones(tables, now)
-    if own is not None:
-        record = own.joined(key, record, tombstones, now)[1]
-    related = living_related(tables, request, own_related, tombstones, now)
+    tombstones = ActiveTombstones(tables, now)
+    _, record = living_record(tables, request.key, own.record, tombstones, now)
+    _, known = living_client(tables, request.network, own.client, tombstones, now)
+    related = living_related(tables, request, own.related, tombstones, now)
+    is_allowed = known is not None and known.is_allowed(now, settings.auto_allow)
     first, expires, passed, kind = standing_of(record, related, now, request.waits)
     action, _, _, before, left, delayed = decide(first, expires, passed, now, request.waits, not triplet.sender)
-    seen = record if record is not None and now < record.expires else None
     if kind in (ATTEMPT, FORMER):  # The record that decides is another triplet's.
-        seen = next(each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed))
-    _, known = living_client(tables, triplet.network, counted, tombstones, now)
+        record = next(
+            each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
+        )
     if kind == SENDER:
         rule, text = "sender", "no wait: mail of this sender and client has passed for the recipient's domain"
     elif kind == CORRESPONDENT:
@@ -76,9 +66,11 @@ def explain(
         text += " (under a former network width)"
     if ruling.rule not in (SILENT, LISTED):
         action, left, rule, text = PASS, 0, ruling.rule, f"no wait: {_EXEMPTIONS[ruling.rule]}"
-    elif read_inherited(tables, inherited_keys(request, now), triplet.pack(), now):
+    elif read_inherited(
+        tables, inherited_keys(settings, request.mail, now, request.may_be_allowed), triplet.pack(), now
+    ):
         action, left, rule, text = PASS, 0, INHERITED.reason, "no wait: the previous greylister knew it"
-    elif ruling.rule == SILENT and known is not None and known.is_allowed(now, settings.auto_allow):
+    elif ruling.rule == SILENT and known is not None and is_allowed:
         action, left, rule = PASS, 0, "client"
         text = (
             f"no wait: {known.passes} triplets of this client have passed after one, {settings.auto_allow} are enough"
@@ -93,21 +85,21 @@ def explain(
         "text": text,
         "seconds_left": -(-left // 1000),
         "passes_at_ms": now + left,
-        "key": key.hex(),
+        "key": request.key.hex(),
         "network": triplet.network.decode(),
         "pool": (current.has_aliases and settings.pools and request.mail.pool) or request.pool or None,
         "sender": triplet.sender.decode("utf-8", "backslashreplace"),
         "recipient": triplet.recipient.decode("utf-8", "backslashreplace"),
-        "first_seen_ms": seen.first if seen else None,
-        "last_seen_ms": seen.last if seen else None,
-        "expires_ms": seen.expires if seen else None,
+        "first_seen_ms": record.first if record else None,
+        "last_seen_ms": record.last if record else None,
+        "expires_ms": record.expires if record else None,
         "seen_by": [
             {"node": node_text(node), "deferred": deferred, "passed": passes}
-            for node, deferred, passes in (seen.counters if seen else ())
+            for node, deferred, passes in (record.counters if record else ())
         ],
         "lists": ruling.rule,
         "client": {
-            "allowed": known is not None and known.is_allowed(now, settings.auto_allow),
+            "allowed": is_allowed,
             "passes": known.passes if known else 0,
             "needed": settings.auto_allow,
             "served": known.served if known else 0,

@@ -16,18 +16,20 @@ from raftcluster.greylist.request import CheckRequest
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Host
 from raftcluster.machine import ReadTables
+from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.machine import NAME, read_record, read_settings
 from raftcluster.machines.greylist.record import Record, node_label
 from raftcluster.machines.greylist.rules import PASS, Triplet, key_of
+from raftcluster.machines.greylist.settings import Settings
 from raftcluster.machines.greylist.tombstones import ActiveTombstones
 
-INHERITED: Final = Verdict(PASS, "inherited", 0, 0, None, False, "")
+INHERITED: Final = Verdict(action=PASS, reason="inherited")
 
 
-def inherited_keys(request: CheckRequest, now: int) -> list[bytes]:
+def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: bool = True) -> list[bytes]:
     """The keys to look up. Those of whole clients and domains count only if the mail `may_be_allowed`."""
-    settings, mail, count = request.current.settings, request.mail, 2 if request.may_be_allowed else 1
     schemes = [scheme for scheme, end in from_setting(settings.inherited).items() if now < end]
+    count = 2 if may_be_allowed else 1
     return [key for each in schemes for key in each.keys(mail.client, mail.sender, mail.recipient)[:count]]
 
 
@@ -58,12 +60,15 @@ class InheritedRecords:
         self._now = 0
         """The cluster time of the last look-up, by which schemes end."""
 
-    def keys(self, request: CheckRequest) -> list[bytes]:
-        return inherited_keys(request, self._now)
+    def has_keys(self, settings: Settings, mail: Mail) -> bool:
+        """True if `adopt` may wait for this mail."""
+        with suppress(TypeError, AttributeError):  # The check names the argument that has the wrong type.
+            return bool(inherited_keys(settings, mail, self._now))
+        return False
 
     def adopt(self, request: CheckRequest, deadline: float) -> bool:
         """Give a triplet that passes by an inherited record one of its own; False for all others. May wait for the tick thread."""
-        keys = self.keys(request)
+        keys = inherited_keys(request.current.settings, request.mail, self._now, request.may_be_allowed)
         if not keys:
             return False
         triplet, found = Triplet(request.network, request.sender, request.recipient).pack(), None

@@ -19,7 +19,7 @@ import logging
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from itertools import chain, islice
 from queue import Empty, SimpleQueue
@@ -29,15 +29,7 @@ from typing import Any, Final, NamedTuple
 from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
-from raftcluster.greylist.local_records import (
-    Applied,
-    LocalAlias,
-    LocalRecord,
-    LocalTable,
-    OwnRelated,
-    Rows,
-    read_applied,
-)
+from raftcluster.greylist.local_records import Applied, LocalAlias, LocalRecord, LocalTable, Own, Rows, write_together
 from raftcluster.greylist.request import CheckRequest
 from raftcluster.host import Host
 from raftcluster.machines.greylist import check
@@ -81,10 +73,11 @@ class _MergeFirst(NamedTuple):
     on_merged: OnMerged
 
 
-class _MergeResult(NamedTuple):
+class _Batch(NamedTuple):
     table: LocalTable[Any]
-    batch: dict[bytes, bytes]
-    error: RaftclusterError | None
+    rows: dict[bytes, bytes]
+    command: Value
+    error: RaftclusterError | None = None
 
 
 class LocalDecisions:
@@ -96,13 +89,19 @@ class LocalDecisions:
         self._records = LocalTable(rows, b"greylist/", LocalRecord.decode)
         self._clients = LocalTable(rows, b"greylist-clients/", decode_client)
         self._aliases = LocalTable(rows, b"greylist-aliases/", LocalAlias.decode)
-        self._jobs: SimpleQueue[_Decide | _MergeFirst | _MergeResult | None] = SimpleQueue()
+        self._tables: dict[str, LocalTable[Any]] = {
+            "merge": self._records,
+            "clients": self._clients,
+            "aliases": self._aliases,
+        }
+        """By the command that merges their rows, in the order of merging."""
+        self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch | None] = SimpleQueue()
         self._lock = threading.Lock()
         self._closed = False
         self._thread: threading.Thread | None = None
         # Only the worker uses what follows.
         self._merging = False
-        self._wanted: dict[bytes, list[_MergeFirst]] = {}
+        self._wanted: list[_MergeFirst] = []
         """Triplets to merge first."""
         self._repeated: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
         """Outcomes by request id."""
@@ -117,7 +116,7 @@ class LocalDecisions:
 
     def decide(self, request: CheckRequest, on_decided: OnDecided) -> None:
         """Decide about a request. Calls `on_decided` once, on the worker's thread or before returning."""
-        if self._jobs.qsize() >= WAITING_MAX or not self._start(_Decide(request, on_decided)):
+        if not self._start(_Decide(request, on_decided)):
             on_decided(None)
 
     def may_have(self, key: bytes) -> bool:
@@ -126,14 +125,20 @@ class LocalDecisions:
 
     def merge_first(self, key: bytes, end: float, on_merged: OnMerged) -> None:
         """Merge the record of this triplet before all others, until `end` (`time.monotonic`). Calls `on_merged` once."""
-        if self._jobs.qsize() >= WAITING_MAX or not self._start(_MergeFirst(key, end, on_merged)):
+        if not self._start(_MergeFirst(key, end, on_merged)):
             on_merged(Unavailable("too many checks wait for what this node decided alone", subject=self._host.name))
 
-    def find(self, key: bytes) -> LocalRecord | None:
-        return self._records.find(key)
-
-    def find_client(self, network: bytes) -> ClientRecord | None:
-        return self._clients.find(client_key(network))
+    def find(self, request: CheckRequest) -> Own:
+        """The node's own records for a request."""
+        related: list[tuple[bytes, bytes, LocalRecord | None]] = []
+        for kind, key in ALIAS.iter_unpack(request.aliases):
+            if kind in STORED:
+                if alias := self._aliases.find(key):
+                    related.append((kind, alias.key, self._records.find(alias.key)))
+            elif record := self._records.find(key):
+                related.append((kind, key, record))
+        client = None if request.current.replicate else self._clients.find(client_key(request.network))
+        return Own(self._records.find(request.key), client, related)
 
     def find_allowed_network(self, request: CheckRequest) -> None:
         """Give a request the network of a former width, if this node has allowed that by its own count."""
@@ -141,20 +146,10 @@ class LocalDecisions:
             return
 
         def allow(network: bytes) -> bool:
-            client = self.find_client(network)
+            client = self._clients.find(client_key(network))
             return client is not None and client.is_allowed(self._now, request.current.auto_allow)
 
         request.prefer_allowed(allow)
-
-    def find_related(self, request: CheckRequest) -> OwnRelated:
-        found: OwnRelated = []
-        for kind, key in ALIAS.iter_unpack(request.aliases):
-            if kind in STORED:
-                if alias := self._aliases.find(key):
-                    found.append((kind, alias.key, self._records.find(alias.key)))
-            elif record := self._records.find(key):
-                found.append((kind, key, record))
-        return found
 
     def close(self) -> None:
         """Answer waiting requests and end the worker. Records stay on the disk. Idempotent."""
@@ -168,7 +163,7 @@ class LocalDecisions:
     def _start(self, job: _Decide | _MergeFirst | None = None) -> bool:
         """Queue a job, and start the worker if necessary. False when that is impossible."""
         with self._lock:
-            if self._closed:
+            if self._closed or self._jobs.qsize() >= WAITING_MAX:
                 return False
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name="raftcluster-greylist", daemon=True)
@@ -205,7 +200,10 @@ class LocalDecisions:
                     job = self._jobs.get_nowait()
             except Empty:
                 pass
-            self._give_up_late()
+            if late := [each for each in self._wanted if each.end <= time.monotonic()]:
+                self._report(
+                    late, Unavailable("the cluster has not taken what this node decided alone in time", subject=NAME)
+                )
             added = self._decide(requests) if requests else 0
             if ending:
                 self._report(self._wanted, Unavailable("the node is closed", subject=self._host.name))
@@ -216,35 +214,19 @@ class LocalDecisions:
 
     def _idle_seconds(self) -> float | None:
         if self._wanted:
-            return max(0.0, min(each.end for each in chain(*self._wanted.values())) - time.monotonic())
-        unmerged = self._records.may_have_rows or self._clients.may_have_rows or self._aliases.may_have_rows
+            return max(0.0, min(each.end for each in self._wanted) - time.monotonic())
+        unmerged = any(table.may_have_rows for table in self._tables.values())
         return RETRY_SECONDS if unmerged and not self._merging else None
-
-    def _give_up_late(self) -> None:
-        now = time.monotonic()
-        for key, waiting in list(self._wanted.items()):
-            late = [each for each in waiting if each.end <= now]
-            if len(late) == len(waiting):
-                del self._wanted[key]
-            elif late:
-                self._wanted[key] = [each for each in waiting if each.end > now]
-            for each in late:
-                each.on_merged(
-                    Unavailable("the cluster has not taken what this node decided alone in time", subject=NAME)
-                )
 
     def _want(self, job: _MergeFirst) -> None:
         try:
-            known = job.key in self._records.keys
-        except (
-            STORE_ERRORS
-        ) as error:  # The cluster decides without the node's record, which is merged later if it can be read.
+            if job.key in self._records.keys:
+                self._wanted.append(job)
+                return
+        except STORE_ERRORS as error:
+            # The cluster decides without the node's record, which is merged later if it can be read.
             log.warning("what the node decided alone cannot be read: %s", error)
-            known = False
-        if known:
-            self._wanted.setdefault(job.key, []).append(job)
-        else:
-            job.on_merged(None)
+        job.on_merged(None)
 
     def _decide(self, jobs: list[_Decide]) -> int:
         """Decide about a group of requests, write their records, then answer. Returns the number of new records."""
@@ -254,32 +236,21 @@ class LocalDecisions:
         try:
             for request in requests:
                 self.find_allowed_network(request)
-            own = {key: value for key, _, value in self._records.read({each.key for each in requests})}
-            counting = {client_key(each.network) for each in requests if each.current.counts_clients}
-            clients = {key: value for key, _, value in self._clients.read(counting)}
-            related = {each: self.find_related(each) for each in requests}
-            applied = self._host.query(NAME, partial(read_applied, related, own, clients))
+            applied = self._host.query(NAME, partial(Applied, {each: self.find(each) for each in requests}))
             self._now = applied.now
             group = _Group(applied)
             decided = [self._decide_one(request, group) for request in requests]
-            self._rows.write(
-                self._records.packed(group.records)
-                | self._clients.packed(group.clients)
-                | self._aliases.packed(group.aliases)
+            before = len(self._records.keys)
+            write_together(
+                self._rows, {self._records: group.records, self._clients: group.clients, self._aliases: group.aliases}
             )
-            added = self._records.added(group.records)
-            self._clients.added(group.clients)
-            self._aliases.added(group.aliases)
+            added = len(self._records.keys) - before
             answers = decided
             for name, outcome in group.outcomes.items():
                 self._repeated[name] = outcome
                 if len(self._repeated) > REPEATED_MAX:
                     self._repeated.popitem(last=False)
-        except (
-            RaftclusterError,
-            ValueError,
-            cut_short,
-        ) as error:  # Also a damaged row in this node's copy of the tables.
+        except (RaftclusterError, ValueError, cut_short) as error:  # Also a damaged row in the cluster's tables.
             log.warning("the node cannot decide alone: %s", error)
         for job, answer in zip(jobs, answers, strict=True):
             job.on_decided(answer)
@@ -294,16 +265,13 @@ class LocalDecisions:
             return outcome
         if self._serve_client(request, group):
             outcome = CheckOutcome(check.SERVED, True, 0, 0, 0)
-        elif key not in group.records and key not in self._records.keys and self._is_full(group):
+        elif key not in group.records and not self._records.has_room(key, KEPT_MAX - len(group.records)):
             return None
         else:
             outcome = self._decide_triplet(request, group)
         if request.id is not None:
             group.outcomes[request.id] = outcome
         return outcome
-
-    def _is_full(self, group: _Group) -> bool:
-        return len(self._records.keys) + len(group.records) >= KEPT_MAX
 
     def _decide_triplet(self, request: CheckRequest, group: _Group) -> CheckOutcome:
         key, now, current = request.key, group.applied.now, request.current
@@ -328,7 +296,7 @@ class LocalDecisions:
             began, Record(first, last, max(expires, last), not deferred, nodes, request.triplet)
         )
         for alias in earned(request.aliases, not deferred):
-            if alias in self._aliases.keys or len(self._aliases.keys) < KEPT_MAX:
+            if self._aliases.has_room(alias, KEPT_MAX):
                 group.aliases[alias] = LocalAlias(expires, key)
         if not deferred and not before and current.counts_clients:
             self._count_client(request, group)
@@ -344,102 +312,93 @@ class LocalDecisions:
         since, client = group.client(key)
         if client is None or not client.is_allowed(now, current.auto_allow):
             return False
-        if current.counts_clients and self._has_room(key):
+        if current.counts_clients and self._clients.has_room(key, CLIENTS_MAX):
             group.clients[key] = client.count_served(now, current.waits.life)._replace(sequence=since)
         return True
 
     def _count_client(self, request: CheckRequest, group: _Group) -> None:
         """Count the first pass of a triplet for its client."""
         key, current = client_key(request.network), request.current
-        if self._has_room(key):
+        if self._clients.has_room(key, CLIENTS_MAX):
             since, known = group.client(key)
             network = b"" if current.settings.privacy else request.network
             client = count_pass(known, network, group.applied.now, current.waits.life)
             if client is not None:
                 group.clients[key] = client._replace(sequence=since)
 
-    def _has_room(self, key: bytes) -> bool:
-        return key in self._clients.keys or len(self._clients.keys) < CLIENTS_MAX
-
     def _merge(self) -> None:
         """Submit some records, or else clients, or else aliases, to the cluster if triplets are shared. The result comes as a job."""
-        table: LocalTable[Any] = self._records
-        verb = "merge"
-        batch: dict[bytes, bytes] = {}
-        rows: list[Value] = []
         try:
             shared, self._now = self._host.query(NAME, lambda tables, now: (read_settings(tables).replicate, now))
             if not shared:
                 self._report(self._wanted, None)  # The check is submitted again, and decided here.
                 self._remove_expired(CLEAN_ROWS)
                 return
-            size = 0
-            for key, row, value in self._records.read(
-                dict.fromkeys(chain(self._wanted, islice(self._records.keys, ROWS_MAX)))
-            ):
-                batch[key] = row
-                rows.append([key, value.began, value.record.pack()])
-                size += len(row)
-                if len(batch) == ROWS_MAX or size >= BATCH_BYTES:
-                    break
-            if not batch:
-                table, verb = self._clients, "clients"
-                batch = {key: row for key, row, _ in table.read(list(islice(table.keys, ROWS_MAX)))}
-                rows = [[key, row] for key, row in batch.items()]
-            if not batch:
-                table, verb = self._aliases, "aliases"
-                for key, row, alias in self._aliases.read(list(islice(table.keys, ROWS_MAX))):
-                    batch[key] = row
-                    rows.append([key, alias.key])
+            batch = self._next_batch()
         except STORE_ERRORS as error:
             log.warning("what the node decided alone cannot be read: %s", error)
             self._report(self._wanted, error)
             return
-        if not batch:
-            return
+        if batch is not None:
+            self._merging = True
+            try:
+                self._host.submit(NAME, batch.command, lambda _, error: self._jobs.put(batch._replace(error=error)))
+            except STORE_ERRORS as error:  # The node has stopped for good.
+                self._jobs.put(batch._replace(error=error))
 
-        def done(_: Value | None, error: RaftclusterError | None) -> None:
-            self._jobs.put(_MergeResult(table, batch, error))
+    def _next_batch(self) -> _Batch | None:
+        for verb, table in self._tables.items():
+            first = [each.key for each in self._wanted] if table is self._records else []
+            rows, items, size = {}, [], 0
+            for key, row, value in table.read(dict.fromkeys(chain(first, islice(table.keys, ROWS_MAX)))):
+                rows[key] = row
+                items.append([key, *_merged_form(value, row)])
+                size += len(row)
+                if len(rows) == ROWS_MAX or size >= BATCH_BYTES:
+                    break
+            if rows:
+                return _Batch(table, rows, [verb, items])
+        return None
 
-        self._merging = True
-        try:
-            self._host.submit(NAME, [verb, rows], done)
-        except STORE_ERRORS as error:  # The node has stopped for good.
-            done(None, error)
-
-    def _on_merge_result(self, job: _MergeResult) -> bool:
+    def _on_merge_result(self, job: _Batch) -> bool:
         """True if the merge has failed."""
-        table, batch, error = job
+        table, rows, _, error = job
         self._merging = False
         if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A repetition would be rejected, too.
             log.error("the cluster does not take what the node decided alone, it is dropped: %s", error)
             error = None
         if error is None:
             try:
-                table.remove(batch)
+                table.remove(rows)
             except STORE_ERRORS as failure:  # The rows are merged again, which changes nothing.
                 log.warning("what was merged cannot be removed: %s", failure)
             else:
                 if table is self._records and not table.keys:
                     log.info("what this node decided alone is merged")
         if table is self._records:
-            self._report(batch, error)
+            self._report([each for each in self._wanted if each.key in rows], error)
         return error is not None
 
-    def _report(self, keys: Iterable[bytes], error: RaftclusterError | None) -> None:
-        for key in list(keys):
-            for each in self._wanted.pop(key, ()):
-                each.on_merged(error)
+    def _report(self, jobs: list[_MergeFirst], error: RaftclusterError | None) -> None:
+        ended = set(jobs)
+        self._wanted = [each for each in self._wanted if each not in ended]
+        for each in jobs:
+            each.on_merged(error)
 
     def _remove_expired(self, most: int) -> None:
         if not most or self._merging:
             return
         try:
-            self._clients.remove_expired(self._now, most)
-            self._aliases.remove_expired(self._now, most)
-            self._records.remove_expired(self._now, most)
+            for table in self._tables.values():
+                table.remove_expired(self._now, most)
         except STORE_ERRORS as error:
             log.warning("what the node decided alone cannot be read: %s", error)
+
+
+def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> list[Value]:
+    if isinstance(value, LocalRecord):
+        return [value.began, value.record.pack()]
+    return [value.key if isinstance(value, LocalAlias) else row]
 
 
 class _Group:

@@ -10,9 +10,9 @@ Damaged rows are dropped, so that the others can be merged.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from struct import Struct, error
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from raftcluster.greylist.request import CheckRequest
 from raftcluster.machine import ReadTables
@@ -22,7 +22,6 @@ from raftcluster.machines.greylist.clients import join as join_clients
 from raftcluster.machines.greylist.machine import read_record, read_settings
 from raftcluster.machines.greylist.record import Record, decode_record, join
 from raftcluster.machines.greylist.rules import KEY_BYTES
-from raftcluster.machines.greylist.settings import SettingsRevision
 from raftcluster.machines.greylist.tombstones import ActiveTombstones, is_forgotten
 
 log = logging.getLogger("raftcluster.greylist")
@@ -63,15 +62,6 @@ class LocalRecord(NamedTuple):
         """The record in a row. Raises `ValueError` or `struct.error` when that is damaged."""
         return cls(_BEGAN.unpack_from(row)[0], decode_record(key, row[_BEGAN.size :]))
 
-    def joined(
-        self, key: bytes, applied: Record | None, tombstones: ActiveTombstones, now: int
-    ) -> tuple[int, Record | None]:
-        """`began`, and the record joined with the cluster's. If this one has expired or was forgotten: `now`, and the cluster's."""
-        living = applied if applied is not None and now < applied.expires else None
-        if now >= self.record.expires or tombstones.covers(key, self.record.first, self.record.triplet):
-            return now, living
-        return self.began, self.record if living is None else join(living, self.record)
-
 
 class LocalAlias(NamedTuple):
     """An alias of a record that this node keeps by itself."""
@@ -88,8 +78,16 @@ class LocalAlias(NamedTuple):
         return cls._make(_ALIAS.unpack(row))
 
 
-OwnRelated = list[tuple[bytes, bytes, LocalRecord | None]]
+OwnRelated = Sequence[tuple[bytes, bytes, LocalRecord | None]]
 """For the aliases of a check in the node's own tables: the kind, the key of the record, and that record unless it is merged already."""
+
+
+class Own(NamedTuple):
+    """The node's own records that bear on a check."""
+
+    record: LocalRecord | None = None
+    client: ClientRecord | None = None
+    related: OwnRelated = ()
 
 
 class _Row(Protocol):
@@ -109,14 +107,14 @@ class LocalTable(Generic[R]):
     """
 
     def __init__(self, rows: Rows, prefix: bytes, decode: Callable[[bytes, bytes], R]) -> None:
-        self._rows, self._prefix, self._decode = rows, prefix, decode
+        self._rows, self.prefix, self._decode = rows, prefix, decode
         self._keys: dict[bytes, None] | None = None if rows.begun else {}
         """None until they have been read."""
         self._unchecked: list[bytes] = []
         """Keys that `remove_expired` has not come to yet."""
 
     def __len__(self) -> int:
-        return len(self._rows.keys(self._prefix)) if self._keys is None else len(self._keys)
+        return len(self._rows.keys(self.prefix)) if self._keys is None else len(self._keys)
 
     @property
     def may_have_rows(self) -> bool:
@@ -129,45 +127,39 @@ class LocalTable(Generic[R]):
 
     def find(self, key: bytes) -> R | None:
         """The value of a row; None when there is none, or a damaged one."""
-        row = self._rows.get(self._prefix + key) if self.may_have(key) else None
+        row = self._rows.get(self.prefix + key) if self.may_have(key) else None
         return None if row is None else self._sound(key, row)
 
     @property
     def keys(self) -> dict[bytes, None]:
         """All keys in the order of their first writes."""
         if self._keys is None:
-            self._keys = dict.fromkeys(key[len(self._prefix) :] for key in self._rows.keys(self._prefix))
+            self._keys = dict.fromkeys(key[len(self.prefix) :] for key in self._rows.keys(self.prefix))
         return self._keys
 
     def read(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, R]]:
         """(key, row, value) for each of these keys that has a row. Deletes damaged rows."""
         for key in keys:
-            row = self._rows.get(self._prefix + key) if key in self.keys else None
+            row = self._rows.get(self.prefix + key) if key in self.keys else None
             if row is None:
                 continue
             value = self._sound(key, row)
             if value is None:
                 log.error(
-                    "the row %s%s of this node's own store is damaged, and dropped", self._prefix.decode(), key.hex()
+                    "the row %s%s of this node's own store is damaged, and dropped", self.prefix.decode(), key.hex()
                 )
                 self.remove({key: row})
             else:
                 yield key, row, value
 
-    def packed(self, values: Mapping[bytes, R]) -> dict[bytes, bytes]:
-        """The rows to write for `values`, for a write that may include other tables; then call `added`."""
-        return {self._prefix + key: value.pack() for key, value in values.items()}
-
-    def added(self, keys: Iterable[bytes]) -> int:
-        """Note the keys of written rows. Returns the number of new ones."""
-        before = len(self.keys)
-        self.keys.update(dict.fromkeys(keys))
-        return len(self.keys) - before
+    def has_room(self, key: bytes, most: int) -> bool:
+        """True if the table has this row, or fewer than `most`."""
+        return key in self.keys or len(self.keys) < most
 
     def remove(self, batch: Mapping[bytes, bytes]) -> None:
         """Delete these rows, but for those that have been written again."""
-        same = [key for key, row in batch.items() if self._rows.get(self._prefix + key) == row]
-        self._rows.write({self._prefix + key: None for key in same})
+        same = [key for key, row in batch.items() if self._rows.get(self.prefix + key) == row]
+        self._rows.write({self.prefix + key: None for key in same})
         for key in same:
             self.keys.pop(key, None)
 
@@ -187,43 +179,42 @@ class LocalTable(Generic[R]):
             return None
 
 
-class Applied(NamedTuple):
-    """The node's view for some checks at one moment: the cluster's tables as applied, joined with its own."""
-
-    current: SettingsRevision
-    records: dict[bytes, tuple[int, Record | None]]
-    """Per triplet: see `LocalRecord.joined`."""
-    clients: dict[bytes, tuple[int, ClientRecord]]
-    """Living clients by key, and since when the node counts by itself: of hinted checks, and of all while triplets are not shared."""
-    related: dict[CheckRequest, Related]
-    now: int
+def write_together(rows: Rows, changes: Mapping[LocalTable[Any], Mapping[bytes, _Row]]) -> None:
+    """Store values of several tables in one write."""
+    rows.write({table.prefix + key: value.pack() for table, values in changes.items() for key, value in values.items()})
+    for table, values in changes.items():
+        table.keys.update(dict.fromkeys(values))
 
 
-def read_applied(
-    requests: Mapping[CheckRequest, OwnRelated],
-    records: Mapping[bytes, LocalRecord],
-    clients: Mapping[bytes, ClientRecord],
-    tables: ReadTables,
-    now: int,
-) -> Applied:
-    """Read what `requests` need; `records` and `clients` are the node's own. For `Host.query`."""
-    found = Applied(read_settings(tables), {}, {}, {}, now)
-    tombstones = ActiveTombstones(tables, now)
-    for request in requests:
-        key = request.key
-        found.related[request] = living_related(tables, request, requests[request], tombstones, now)
-        if request.hinted or request.current.counts_clients:
-            named = client_key(request.network)
-            since, client = living_client(tables, request.network, clients.get(named), tombstones, now)
-            if client is not None:
-                found.clients[named] = since, client
-        if key not in found.records:
-            applied, own = read_record(tables, key), records.get(key)
-            if own is not None:
-                found.records[key] = own.joined(key, applied, tombstones, now)
-            else:
-                found.records[key] = now, applied if applied is not None and now < applied.expires else None
-    return found
+class Applied:
+    """The node's view for a group of checks at one moment: the cluster's tables as applied, joined with its own. For `Host.query`."""
+
+    def __init__(self, requests: Mapping[CheckRequest, Own], tables: ReadTables, now: int) -> None:
+        self.current, self.now = read_settings(tables), now
+        self.records: dict[bytes, tuple[int, Record | None]] = {}
+        """By key: see `living_record`."""
+        self.clients: dict[bytes, tuple[int, ClientRecord | None]] = {}
+        """By key: see `living_client`. Of hinted checks, and of all while triplets are not shared."""
+        self.related: dict[CheckRequest, Related] = {}
+        tombstones = ActiveTombstones(tables, now)
+        for request, own in requests.items():
+            self.records[request.key] = living_record(tables, request.key, own.record, tombstones, now)
+            self.related[request] = living_related(tables, request, own.related, tombstones, now)
+            if request.hinted or request.current.counts_clients:
+                network = request.network
+                self.clients[client_key(network)] = living_client(tables, network, own.client, tombstones, now)
+
+
+def living_record(
+    tables: ReadTables, key: bytes, own: LocalRecord | None, tombstones: ActiveTombstones, now: int
+) -> tuple[int, Record | None]:
+    """`own.began`, and the record joined with the cluster's. If `own` has expired or was forgotten: `now`, and the cluster's."""
+    record = read_record(tables, key)
+    if record is not None and now >= record.expires:
+        record = None
+    if own is None or now >= own.expires or tombstones.covers(key, own.record.first, own.record.triplet):
+        return now, record
+    return own.began, own.record if record is None else join(record, own.record)
 
 
 def living_related(
@@ -232,10 +223,7 @@ def living_related(
     """The records that the aliases of a check lead to, in the cluster's tables and the node's own."""
     related = read_related(tables, request.aliases, now)
     for kind, key, local in own:
-        record = read_record(tables, key)
-        if local is not None:
-            record = local.joined(key, record, tombstones, now)[1]
-        if record is not None and now < record.expires:
+        if (record := living_record(tables, key, local, tombstones, now)[1]) is not None:
             related.append((kind, record))
     return [] if related and is_forgotten(tables, request.key, now) else related
 

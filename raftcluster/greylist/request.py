@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 
 from raftcluster.greylist.addresses import plain_address, recipient_forms, service_of, simple_sender
 from raftcluster.greylist.client_names import must_wait_longer, pool_of
@@ -156,6 +157,15 @@ class CheckRequest:
     def _former_aliases(self) -> bytes:
         formers = (each for each in self._networks() if each != self.network)
         return b"".join(FORMER + key_of(pack_triplet(each, self.sender, self.recipient)) for each in formers)
+
+    def repeated(self, mail: Mail) -> CheckRequest:
+        """The request that follows this deferred one, now that the mail's pool is known."""
+        repetition = copy(self)
+        repetition.mail = mail
+        repetition.next_operation()
+        repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
+        repetition.renew(self.current)
+        return repetition
 
     def next_operation(self) -> None:
         """Take a new request id: the previous operation has been answered with newer settings."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
-from raftcluster.machines.greylist.rules import Action
+from raftcluster.greylist.reply import to_reply
+from raftcluster.machines.greylist.rules import DEFER, PASS, Action
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,15 +20,24 @@ class Verdict:
     of the sender has passed), correspondent (the recipient has written to the sender); inherited (the previous greylister knew it);
     without a look-up:
     authenticated, opted-out, not-opted-in, allowed, role, provider, unsuspicious, spf; when degraded, the error's code."""
-    seconds_left: int
+    seconds_left: int = 0
     """The rest of the wait, rounded up; 0 when the mail passes."""
-    delayed_seconds: int
+    delayed_seconds: int = 0
     """The time since the first attempt, when the triplet passes for the first time."""
-    header: str | None
+    header: str | None = None
     """A header to be prepended to the message: on the first pass, once per SMTP instance."""
-    degraded: bool
+    degraded: bool = False
     """The cluster did not decide: `on_unavailable` applies."""
-    text: str
+    text: str = ""
     """The reply to a deferred client; empty when the mail passes."""
     training: bool = False
     """The mail passes only because of the setting `training`; `reason` and `seconds_left` are those of the deferral."""
+
+
+def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
+    """The verdict when neither the cluster nor the node has decided. `delay` and `text` are the settings."""
+    if action == PASS:
+        return Verdict(action=PASS, reason=reason, degraded=True)
+    seconds = math.ceil(delay)
+    reply = to_reply(text, seconds, recipient)
+    return Verdict(action=DEFER, reason=reason, seconds_left=seconds, degraded=True, text=reply)

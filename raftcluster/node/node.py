@@ -255,6 +255,7 @@ class Node:
                 resolvers,
                 gate,
                 lambda: host.outages.current,
+                host.is_tick_thread,
             )
 
             # The auditor turns changes of the tables and of leadership into events.

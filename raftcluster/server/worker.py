@@ -17,7 +17,6 @@ for asyncio, whose names begin with `a`.
 
 from __future__ import annotations
 
-import math
 import os
 import threading
 from collections.abc import Callable
@@ -30,11 +29,9 @@ from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Rejected, Unavailable
 from raftcluster.greylist.api import check_types
 from raftcluster.greylist.decider import CANNOT_DECIDE
-from raftcluster.greylist.reply import to_reply
-from raftcluster.greylist.verdict import Verdict
+from raftcluster.greylist.verdict import Verdict, undecided
 from raftcluster.host import Completion
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.machines.greylist.rules import DEFER, PASS
 from raftcluster.server.api import NodeApi, RemoteGreylist
 from raftcluster.server.call_table import Call
 from raftcluster.server.node_connection import NodeConnection, OutgoingCall
@@ -280,9 +277,4 @@ class WorkerGreylist(RemoteGreylist):
         if not isinstance(value, (*CANNOT_DECIDE, NotRunning, MissingPrivilege)) or connection.about is None:
             raise self._worker.error(connection, CHECK, value)
         action, delay, text = connection.about["without"]
-        if action == PASS:
-            return Verdict(PASS, value.code, 0, 0, None, True, "")
-        seconds = math.ceil(delay)
-        return Verdict(
-            DEFER, value.code, seconds, 0, None, True, to_reply(connection.about.get("text", text), seconds, recipient)
-        )
+        return undecided(action, value.code, delay, connection.about.get("text", text), recipient)

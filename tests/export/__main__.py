@@ -30,7 +30,7 @@ from tests.support.helpers import eventually
 from tests.support.local_host import MemoryRows
 
 FACTS: Final = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
-VERDICT: Final = Verdict("defer", "new", 300, 0, None, False, "wait")
+VERDICT: Final = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 TRANSPORTS: Final = ("udp", "tcp", "tls")
 AHEAD: Final = 10_000  # entries put before the writer is waited for
 SECONDS: Final = 900.0

@@ -54,13 +54,17 @@ WAYS = pytest.mark.parametrize("how", ["check", "acheck", "submit"])
 
 @WAYS
 def test_a_triplet_waits_then_passes(host: LocalHost, greylist: Greylist, how: str) -> None:
-    assert ask(greylist, how, **MAIL) == Verdict("defer", "new", 180, 0, None, False, "Greylisted, retry in 180 s")
+    assert ask(greylist, how, **MAIL) == Verdict(
+        action="defer", reason="new", seconds_left=180, text="Greylisted, retry in 180 s"
+    )
     host.now += DELAY - 1
-    assert ask(greylist, how, **MAIL) == Verdict("defer", "early", 1, 0, None, False, "Greylisted, retry in 1 s")
+    assert ask(greylist, how, **MAIL) == Verdict(
+        action="defer", reason="early", seconds_left=1, text="Greylisted, retry in 1 s"
+    )
     host.now += 1501
     header = "X-Greylist: delayed 181 seconds by raftcluster at node-1.example.org"
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "waited", 0, 181, header, False, "")
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "known", 0, 0, None, False, "")
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="waited", delayed_seconds=181, header=header)
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="known")
 
 
 def test_a_retry_from_the_same_network_with_another_batv_tag_is_the_same_triplet(
@@ -145,15 +149,15 @@ def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
     host: LocalHost, greylist: Greylist, how: str
 ) -> None:
     greylist.configure({"training": True, "on_unavailable": "defer"})
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "new", 180, 0, None, False, "", True)
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="new", seconds_left=180, training=True)
     host.now += DELAY - 1000
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "early", 1, 0, None, False, "", True)
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="early", seconds_left=1, training=True)
     assert read_totals(host.tables["greylist"]) == {b"node-1\0\0": (2, 0, 0, 0)}
     host.now += 1000
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "waited", 0, 180, None, False, "")
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="waited", delayed_seconds=180)
     assert ask(greylist, how, **MAIL).reason == "known"
     host.failure = Unavailable("no quorum")
-    assert ask(greylist, how, **MAIL) == Verdict("pass", "unavailable", 0, 0, None, True, "")
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="unavailable", degraded=True)
     host.failure = None
     greylist.configure({"training": False})
     new = {**MAIL, "sender": "c@example.net"}
@@ -169,11 +173,13 @@ def test_without_the_cluster_on_unavailable_applies(
     host: LocalHost, greylist: Greylist, how: str, error: RaftclusterError
 ) -> None:
     host.failure = error
-    assert ask(greylist, how, **MAIL) == Verdict("pass", error.code, 0, 0, None, True, "")
+    assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason=error.code, degraded=True)
     host.failure = None
     greylist.configure({"on_unavailable": "defer", "text": "Wait %s s"})
     host.failure = error
-    assert ask(greylist, how, **MAIL) == Verdict("defer", error.code, 180, 0, None, True, "Wait 180 s")
+    assert ask(greylist, how, **MAIL) == Verdict(
+        action="defer", reason=error.code, seconds_left=180, degraded=True, text="Wait 180 s"
+    )
     host.failure = None
     assert greylist.stats()["degraded"] == {"pass": 1, "defer": 1}
     assert greylist.stats()["records"] == 0
@@ -185,6 +191,23 @@ def test_checks_of_a_closed_node_are_degraded(host: LocalHost, greylist: Greylis
     host.failure = NotRunning("the node is closed")
     with pytest.raises(NotRunning):
         ask(greylist, how, **MAIL)
+
+
+@pytest.mark.parametrize("how", ["check", "acheck"])
+def test_a_caller_does_not_wait_for_a_node_that_hangs(
+    host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    greylist.configure({"on_unavailable": "defer"})
+    monkeypatch.setattr(host, "submit", lambda *_, **__: None)
+    monkeypatch.setattr("raftcluster.greylist.api.GRACE_SECONDS", 0.0)
+    verdict = ask(greylist, how, **MAIL, deadline=0.01)
+    assert (verdict.action, verdict.reason, verdict.degraded) == ("defer", OutcomeUnknown("").code, True)
+
+
+def test_the_tick_thread_must_not_wait_for_a_check(host: LocalHost) -> None:
+    with pytest.raises(Rejected, match="must not wait"):
+        Greylist(host, is_tick_thread=lambda: True).check(**MAIL)
+    assert host.proposals == 0
 
 
 def test_stored_degraded_triplets_are_bounded(

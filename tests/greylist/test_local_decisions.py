@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Removed, StorageFailed, StorageFull, Unavailable
-from raftcluster.greylist import decider, local_decisions
+from raftcluster.greylist import api, local_decisions
 from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.lists.machine import ListsMachine
@@ -176,7 +176,7 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
     monkeypatch.setattr(node.host, "submit", late)
     eventually(lambda: len(held) == 1)
     node.host.now += 1000
-    monkeypatch.setattr(decider, "GRACE_SECONDS", 60.0)
+    monkeypatch.setattr(api, "GRACE_SECONDS", 60.0)
     assert node.check(deadline=0.05).reason == "early"
     node.host.failure = None
     monkeypatch.setattr(node.host, "submit", submit)

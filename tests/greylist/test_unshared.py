@@ -88,13 +88,17 @@ def test_unshared_triplets_wait_and_pass_without_proposals(pair: Pair, how: str)
     pair.switch(False)
     before = pair.host.proposals
     greylist = pair.nodes[0]
-    assert ask(greylist, how, MAIL) == Verdict("defer", "new", 180, 0, None, False, "Greylisted, retry in 180 s")
+    assert ask(greylist, how, MAIL) == Verdict(
+        action="defer", reason="new", seconds_left=180, text="Greylisted, retry in 180 s"
+    )
     pair.host.now += DELAY - 1
-    assert ask(greylist, how, MAIL) == Verdict("defer", "early", 1, 0, None, False, "Greylisted, retry in 1 s")
+    assert ask(greylist, how, MAIL) == Verdict(
+        action="defer", reason="early", seconds_left=1, text="Greylisted, retry in 1 s"
+    )
     pair.host.now += 1
     header = "X-Greylist: delayed 180 seconds by raftcluster at node-1.example.org"
-    assert ask(greylist, how, MAIL) == Verdict("pass", "waited", 0, 180, header, False, "")
-    assert ask(greylist, how, MAIL) == Verdict("pass", "known", 0, 0, None, False, "")
+    assert ask(greylist, how, MAIL) == Verdict(action="pass", reason="waited", delayed_seconds=180, header=header)
+    assert ask(greylist, how, MAIL) == Verdict(action="pass", reason="known")
     assert pair.host.proposals <= before + 1, "but for finding out that it is so"
     assert pair.record() is None
     assert greylist.stats()["unshared"] == {"pass": 2, "defer": 2}

@@ -83,6 +83,7 @@ class Log:
     def __init__(self, store):
         self.store, self.applier = store, Applier(all_machines(), store, 300, 0)
         self.index, self.now, self.waiting, self.listeners, self.is_closed = 1, 1_750_000_000_000, [], [], False
+        self.applies_at_once = False
 
     def apply(self):
         waiting, self.waiting, groups = self.waiting, [], {}
@@ -127,6 +128,8 @@ class Host:
         if self.log.is_closed:
             raise Unavailable("the node is closed")
         self.log.waiting.append((machine, id, command, callback))
+        if self.log.applies_at_once and type(command) is bytes:
+            self.log.apply()
 
     def propose(self, machine, command, *, id=None, deadline=None):
         answer = []
@@ -179,7 +182,11 @@ def act(log, greylist, mails, chance):
     elif lot < 0.08 and log.waiting and type(last := log.waiting[-1][2]) is bytes:
         log.waiting.append(("greylist", None, damaged(last, chance), lambda *_: None))
     elif lot < 0.1 and greylist._dns is None:  # Nobody would apply the repetition that it waits for.
-        print("verdict", ascii(greylist.check(**mail)))
+        log.applies_at_once = True
+        try:
+            print("verdict", ascii(greylist.check(**mail)))
+        finally:
+            log.applies_at_once = False
     else:
         greylist.submit(lambda *answer: print("verdict", ascii(answer)), **mail)
 

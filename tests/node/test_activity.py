@@ -7,7 +7,7 @@ from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.node.activity import Activity, waiting_senders
 
-NEW, PASSED = Verdict("defer", "new", 300, 0, None, False, ""), Verdict("pass", "waited", 0, 0, None, False, "")
+NEW, PASSED = Verdict(action="defer", reason="new", seconds_left=300), Verdict(action="pass", reason="waited")
 
 
 def mail(sender: str | bytes, client: str = "192.0.2.1") -> Mail:

@@ -39,16 +39,16 @@ def fill(appender: Appender, count: int) -> None:
 @pytest.mark.parametrize(
     ("verdict", "action"),
     [
-        (Verdict("defer", "new", 300, 0, None, False, "wait"), "Rejected"),
-        (Verdict("defer", "early", 20, 0, None, False, "wait"), "Rejected (not verified)"),
-        (Verdict("defer", "unavailable", 300, 0, None, True, "wait"), "Rejected"),
-        (Verdict("pass", "waited", 0, 301, "X-Greylist: x", False, ""), "Verified"),
-        (Verdict("pass", "known", 0, 0, None, False, ""), "Verified"),
-        (Verdict("pass", "client", 0, 0, None, False, ""), "Verified"),
-        (Verdict("pass", "spf", 0, 0, None, False, ""), "Passed"),
-        (Verdict("pass", "authenticated", 0, 0, None, False, ""), "Passed"),
-        (Verdict("pass", "unavailable", 0, 0, None, True, ""), "Passed"),
-        (Verdict("pass", "new", 300, 0, None, False, "", True), "Passed"),
+        (Verdict(action="defer", reason="new", seconds_left=300, text="wait"), "Rejected"),
+        (Verdict(action="defer", reason="early", seconds_left=20, text="wait"), "Rejected (not verified)"),
+        (Verdict(action="defer", reason="unavailable", seconds_left=300, degraded=True, text="wait"), "Rejected"),
+        (Verdict(action="pass", reason="waited", delayed_seconds=301, header="X-Greylist: x"), "Verified"),
+        (Verdict(action="pass", reason="known"), "Verified"),
+        (Verdict(action="pass", reason="client"), "Verified"),
+        (Verdict(action="pass", reason="spf"), "Passed"),
+        (Verdict(action="pass", reason="authenticated"), "Passed"),
+        (Verdict(action="pass", reason="unavailable", degraded=True), "Passed"),
+        (Verdict(action="pass", reason="new", seconds_left=300, training=True), "Passed"),
     ],
 )
 def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action: str) -> None:
@@ -71,7 +71,7 @@ def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action:
 @pytest.mark.parametrize("text", ["", 'a\nb"\\', "\ud800", "x" * 3_000, b"\xff\n", None])
 def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
     mail = Mail("192.0.2.7", text, text or "", text or b"r", text, False, False, text or "")
-    decided = Decision(1.5, "policy", mail, Verdict("pass", "known", 0, 0, None, False, ""))
+    decided = Decision(1.5, "policy", mail, Verdict(action="pass", reason="known"))
     assert parse(decided.line(17)) == MailLogEntry(
         1.5,
         "Verified",

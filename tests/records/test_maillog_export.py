@@ -30,7 +30,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 FACTS = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
-VERDICT = Verdict("defer", "new", 300, 0, None, False, "wait")
+VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
 Receiver = StreamReceiver | DatagramReceiver
 

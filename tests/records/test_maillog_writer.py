@@ -29,7 +29,7 @@ from tests.support.local_host import MemoryRows
 
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
 FACTS = {"name": "mx1", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
-VERDICT = Verdict("defer", "new", 300, 0, None, False, "wait")
+VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
 
 class Blocking:

@@ -256,7 +256,7 @@ class PolicyServer:
         is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
         chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
         reason = "overdue" if error is None else error.code
-        self._greylist.decided(mail, Verdict(chosen, reason, 0, 0, None, True, ""), SOURCE)
+        self._greylist.decided(mail, Verdict(action=chosen, reason=reason, degraded=True), SOURCE)
         if is_invalid:  # an invalid request stays invalid: deferring the mail would block it for ever
             self.warn("rejected", f"{error}; passed without greylisting")
             return NO_OPINION
