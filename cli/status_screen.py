@@ -18,12 +18,12 @@ from raftcluster.status import NodeStatus
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
 _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
 _COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
-_PATIENCE_SECONDS = 5.0
+_TIMEOUT_SECONDS = 5.0
 
 
 def watch_screen() -> None:
     """Show the status of the node until Ctrl-C. Raises the error of the first request."""
-    client = control(_PATIENCE_SECONDS)
+    client = control(_TIMEOUT_SECONDS)
     before, then = client.status(), time.monotonic()
     lines = status_lines(before, before, 0)
     signal.signal(signal.SIGTERM, signal.default_int_handler)

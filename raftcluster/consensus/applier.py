@@ -139,7 +139,7 @@ class Applier(FieldsInC["Applier"]):
         return bool(rows)
 
     def _execute(self, operation: Operation, stamp: int) -> list[Result]:
-        if operation.born < self._ring.floor:
+        if operation.submit_index < self._ring.floor:
             return [[operations.UNKNOWN]] * len(operation.commands)
         found = self._machines.get(operation.machine)
         if found is None:

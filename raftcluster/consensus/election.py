@@ -100,8 +100,8 @@ class Election:
 class Leadership:
     """Transfers leadership: on request, and when this leader's wall clock is off. Thread: tick thread only."""
 
-    def __init__(self, engine: Engine, clock: ClusterTime, ports: Ports, patience_seconds: float) -> None:
-        self._engine, self._clock, self._ports, self._patience = engine, clock, ports, patience_seconds
+    def __init__(self, engine: Engine, clock: ClusterTime, ports: Ports, transfer_seconds: float) -> None:
+        self._engine, self._clock, self._ports, self._transfer_seconds = engine, clock, ports, transfer_seconds
         self._transfer: tuple[str | None, float] | None = None
         """(target, deadline)"""
         self._requested = False
@@ -128,7 +128,7 @@ class Leadership:
         candidates = [peer for peer in engine.others if engine.is_linked(peer)]
         if not candidates or (target is not None and target not in candidates):
             return False
-        self._transfer = (target, self._ports.now() + self._patience)
+        self._transfer = (target, self._ports.now() + self._transfer_seconds)
         self._requested = False
         return True
 

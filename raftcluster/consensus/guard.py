@@ -51,7 +51,7 @@ GUARDS = {
     "ack_copy": "a copy clamped to the durable index is sent at once, if none was sent for a heartbeat",
     "vote_request_gate": "a vote request waits until the term is durable",
     "vote_grant_gate": "a vote waits until it is durable",
-    "patience": "election time-outs grow with the latency of the disk",
+    "disk_latency": "election time-outs grow with the latency of the disk",
     "single": "a cluster of one waits for its own disk",
     "recover": "after a restart the tables win over the log",
     # Cluster time

@@ -14,10 +14,10 @@ cpdef decode_operation(packed):
         return DECODE.python(packed)
     value = unpack_plain(data_of(packed), len(<bytes>packed))
     if type(value) is list and len(<list>value) == 4:
-        machine, ident, born, commands = value
-        if type(machine) is str and type(ident) is bytes and type(born) is int and type(commands) is list:
+        machine, ident, submit_index, commands = value
+        if type(machine) is str and type(ident) is bytes and type(submit_index) is int and type(commands) is list:
             if len(ident) == ID_BYTES and 0 < len(commands) <= <Py_ssize_t>limits.OPERATION_COMMANDS:
-                return new_named_tuple(DECODE.scope["Operation"], (machine, ident, born, commands))
+                return new_named_tuple(DECODE.scope["Operation"], (machine, ident, submit_index, commands))
     return DECODE.python(packed)
 
 

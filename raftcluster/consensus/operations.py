@@ -5,7 +5,7 @@ again. Each command succeeds or fails by itself. An *entry* holds all operations
 one, under one stamp of cluster time::
 
     entry      = 0x00, stamp (8 bytes, big endian, milliseconds), msgpack [operation, ...]
-    operation  = msgpack bytes of [machine, id, born, [command, ...]]
+    operation  = msgpack bytes of [machine, id, submit_index, [command, ...]]
 
 The leader joins packed operations without reading them, so a malformed one affects no other.
 """
@@ -50,8 +50,8 @@ class Operation(NamedTuple):
     machine: str
     id: bytes
     """16 bytes."""
-    born: int
-    """The index that the sending node had applied when it first sent the operation. One that is born below the ring's floor
+    submit_index: int
+    """The index that the sending node had applied when it first sent the operation. One whose index is below the ring's floor
     is not executed: an earlier copy may have been, and its results are forgotten."""
     commands: list[Value]
     """Invariant: at least one, at most `OPERATION_COMMANDS`."""
@@ -95,12 +95,12 @@ def decode_operation(packed: bytes) -> Operation | None:
         return None
     if len(packed) > DEPTH and _is_too_deep(value):
         return None
-    machine, ident, born, commands = value
+    machine, ident, submit_index, commands = value
     if (
         isinstance(machine, str)
         and isinstance(ident, bytes)
         and len(ident) == ID_BYTES
-        and type(born) is int
+        and type(submit_index) is int
         and isinstance(commands, list)
         and 0 < len(commands) <= limits.OPERATION_COMMANDS
     ):

@@ -402,7 +402,9 @@ class Engine(_SyncObj):  # type: ignore[misc]
 
     def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
         timeout = self._random.uniform(self._election_min, self._election_max)
-        if getattr(self, "guard", None) and self.guard.is_on("patience"):  # the first one is drawn in the constructor
+        if getattr(self, "guard", None) and self.guard.is_on(
+            "disk_latency"
+        ):  # the first one is drawn in the constructor
             timeout += 3 * min(5.0, self.journal.latency())
         return timeout
 

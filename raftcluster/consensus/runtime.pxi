@@ -21,14 +21,14 @@ if pthread_atfork(NULL, NULL, on_fork):
 
 
 cdef class Calls:
-    cdef public object ident, born
+    cdef public object ident, submit_index
     cdef public list callbacks
     cdef public double deadline
-    cdef public bint named, done, doubtful
+    cdef public bint named, done, is_unresolved
 
 
 cdef class Runtime:
-    cdef public object replica, _requests, _doubtful, failure
+    cdef public object replica, _requests, _unresolved, failure
     cdef public dict _wheel
     cdef public int64_t _pid, _wheel_step
     cdef public bint _asleep, _stopping, _closed
@@ -104,19 +104,19 @@ cpdef Runtime__submit_requests(Runtime self):
 cpdef Runtime__submit(Runtime self, list requests):
     cdef tuple request = requests[0]
     machine, chosen = request[0], request[3]
-    if chosen in self._doubtful:
+    if chosen in self._unresolved:
         return SUBMIT_GROUP.python(self, requests)
     cdef Calls calls = Calls.__new__(GROUP.scope["Calls"])
     cdef list commands = []
     calls.named, calls.callbacks, calls.deadline = chosen is not None, [], request[4]
     calls.ident = chosen if calls.named else GROUP.scope["os"].urandom(ID_BYTES)
-    calls.born = self.replica.engine.applied
+    calls.submit_index = self.replica.engine.applied
     for request in requests:
         commands.append(request[1])
         calls.callbacks.append(request[2])
         calls.deadline = max(calls.deadline, <double>request[4])
     try:
-        self.replica.submit(new_named_tuple(GROUP.scope["Operation"], (machine, calls.ident, calls.born, commands)), calls.answer)
+        self.replica.submit(new_named_tuple(GROUP.scope["Operation"], (machine, calls.ident, calls.submit_index, commands)), calls.answer)
     except GROUP.scope["Rejected"]:
         return SUBMIT_GROUP.python(self, requests)
     cdef double step = min(calls.deadline / <double>GROUP.scope["WHEEL_SECONDS"], self._wheel_step + <int>GROUP.scope["LOOK_AHEAD"])

@@ -63,11 +63,19 @@ LOOK_AHEAD = round(10.0 / WHEEL_SECONDS)
 class Calls(FieldsInC["Calls"]):
     """The callers whose commands are sent as one operation: one id, one deadline. Thread: tick thread only."""
 
-    def __init__(self, ident: bytes, named: bool, callbacks: list[Completion], deadline: float, born: int) -> None:
+    def __init__(
+        self, ident: bytes, named: bool, callbacks: list[Completion], deadline: float, submit_index: int
+    ) -> None:
         """`callbacks` are in the order of the commands. `named` means that the caller has chosen the id."""
-        self.ident, self.named, self.callbacks, self.deadline, self.born = ident, named, callbacks, deadline, born
+        self.ident, self.named, self.callbacks, self.deadline, self.submit_index = (
+            ident,
+            named,
+            callbacks,
+            deadline,
+            submit_index,
+        )
         self.done = False
-        self.doubtful = False
+        self.is_unresolved = False
         """An earlier call with this id timed out while a copy of it was under way, which may have been applied."""
 
     @in_c
@@ -77,7 +85,7 @@ class Calls(FieldsInC["Calls"]):
             return
         self.done = True
         callbacks, self.callbacks = self.callbacks, []  # the wheel still holds this object, but nothing of the callers
-        if self.doubtful and isinstance(error, Unavailable):
+        if self.is_unresolved and isinstance(error, Unavailable):
             error = OutcomeUnknown(error.message, subject=error.subject, remedy=SAME_ID)
         elif results is not None and len(results) != len(callbacks):
             text = f"the id stands for {len(results)} commands"
@@ -121,8 +129,8 @@ class Runtime(FieldsInC["Runtime"]):
         self._futures: dict[asyncio.AbstractEventLoop, list[_Resolved]] = {}
         self._apply_listeners: dict[str, list[Callable[[int], None]]] = {}
         self._role_listeners: list[Callable[[], None]] = []
-        self._doubtful: OrderedDict[bytes, int] = OrderedDict()
-        """Ids chosen by callers whose calls timed out with a copy under way -> `Operation.born`. When they are used again, the
+        self._unresolved: OrderedDict[bytes, int] = OrderedDict()
+        """Ids chosen by callers whose calls timed out with a copy under way -> `Operation.submit_index`. When they are used again, the
         operation is as old as it was, so that it is not applied twice once its results are forgotten. Tick thread only."""
         self.outages = OutageWatch(time.monotonic())
         self._asleep = False
@@ -340,14 +348,14 @@ class Runtime(FieldsInC["Runtime"]):
         """Submit `requests` as one operation, or one by one if that is refused, to find the one at fault."""
         machine, _, _, chosen, _ = requests[0]
         ident = os.urandom(ID_BYTES) if chosen is None else chosen  # random: results must not be guessed
-        born = self.replica.engine.applied
+        submit_index = self.replica.engine.applied
         if chosen is not None:
-            born = self._doubtful.get(chosen, born)
+            submit_index = self._unresolved.get(chosen, submit_index)
         _, commands, callbacks, _, deadlines = zip(*requests, strict=True)
-        calls = Calls(ident, chosen is not None, list(callbacks), max(deadlines), born)
-        calls.doubtful = chosen in self._doubtful
+        calls = Calls(ident, chosen is not None, list(callbacks), max(deadlines), submit_index)
+        calls.is_unresolved = chosen in self._unresolved
         try:
-            self.replica.submit(Operation(machine, ident, born, list(commands)), calls.answer)
+            self.replica.submit(Operation(machine, ident, submit_index, list(commands)), calls.answer)
         except Rejected as error:
             if len(requests) == 1:
                 calls.answer(None, error)
@@ -380,9 +388,9 @@ class Runtime(FieldsInC["Runtime"]):
             calls.answer(None, self._with_cause(error))
             return
         if calls.named:
-            self._doubtful[calls.ident] = calls.born
-            if len(self._doubtful) > limits.PENDING_COMMANDS:
-                self._doubtful.popitem(last=False)
+            self._unresolved[calls.ident] = calls.submit_index
+            if len(self._unresolved) > limits.PENDING_COMMANDS:
+                self._unresolved.popitem(last=False)
         calls.answer(
             None, self._with_cause(OutcomeUnknown("no result came in time", subject="cluster", remedy=SAME_ID))
         )

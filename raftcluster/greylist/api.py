@@ -270,7 +270,7 @@ class Greylist:
             name = mail.client_name
             if request.recipient.startswith(ROLES) or (name and name.lower().endswith(PROVIDER_NAMES)):
                 request.renew(self._decider.fresh_settings())
-            elif not (self.lists.speak or mail.authenticated or mail.spf_pass or known.is_selective):
+            elif not (self.lists.may_have_entries or mail.authenticated or mail.spf_pass or known.is_selective):
                 return request
             reason = self._exemption(request, mail)
         except (TypeError, AttributeError):
@@ -278,7 +278,7 @@ class Greylist:
             raise
         if reason == LISTED:
             request.require_wait()
-        if reason in (SILENT, LISTED) or request.doubt:
+        if reason in (SILENT, LISTED) or request.exemption:
             return request
         return self._exempt(reason)
 
@@ -288,7 +288,7 @@ class Greylist:
         return Verdict(action=PASS, reason=reason)
 
     def _exemption(self, request: CheckRequest, mail: Mail) -> str:
-        """The reason why a mail passes without a look-up; SILENT or LISTED when it does not. Sets `request.doubt`."""
+        """The reason why a mail passes without a look-up; SILENT or LISTED when it does not. Sets `request.exemption`."""
         if mail.authenticated:
             return "authenticated"
         current = request.current
@@ -304,9 +304,9 @@ class Greylist:
             if not reason and settings.clients == "suspicious" and not suspicion(mail.client_name, mail.client):
                 reason = UNSUSPICIOUS
                 if self._dns is not None:
-                    request.doubt = self._dns.doubt(reason, settings, mail)
+                    request.exemption = self._dns.exemption(reason, settings, mail)
         elif reason == ALLOWED and self._dns is not None and self._is_allowed_for_sender_alone(request, mail):
-            request.doubt = self._dns.doubt(reason, self._decider.fresh_settings().settings, mail)
+            request.exemption = self._dns.exemption(reason, self._decider.fresh_settings().settings, mail)
         return reason
 
     def _is_allowed_for_sender_alone(self, request: CheckRequest, mail: Mail) -> bool:
@@ -362,8 +362,8 @@ class Greylist:
         request = CheckRequest(self._host.id, self._node, self._decider.read("local"), mail)
         settings, reason = request.current.settings, self._exemption(request, mail)
         facts, remark = DnsFacts(), ""
-        if self._dns is not None and request.doubt:
-            facts = self._dns.facts(request.doubt.question)
+        if self._dns is not None and request.exemption:
+            facts = self._dns.facts(request.exemption.question)
             remark = objection(facts)
         explanation = self._explain(mail, consistency, is_overturned=bool(remark))
         if remark:

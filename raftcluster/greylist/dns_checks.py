@@ -25,7 +25,7 @@ from raftcluster.greylist.client_names import is_access_line, is_rented_host
 from raftcluster.greylist.decider import Decider, OnVerdict, seconds_until
 from raftcluster.greylist.exemptions import SPF, UNSUSPICIOUS, is_provider_record, suspicion
 from raftcluster.greylist.idn import to_ascii_domain
-from raftcluster.greylist.lookups.facts import ClientAddress, DnsFacts, DnsQuestion, Doubt
+from raftcluster.greylist.lookups.facts import ClientAddress, ConditionalExemption, DnsFacts, DnsQuestion
 from raftcluster.greylist.lookups.nameservers import Nameservers, client_address
 from raftcluster.greylist.lookups.service import Lookups
 from raftcluster.greylist.request import CheckRequest
@@ -47,7 +47,7 @@ class DnsChecks:
 
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """See `Decider.submit`."""
-        if (exemption := request.doubt) is None:
+        if (exemption := request.exemption) is None:
             self._decider.submit(request, partial(self._review, request, on_verdict, end), end)
             return
 
@@ -59,10 +59,10 @@ class DnsChecks:
 
         self.lookups.ask(exemption.question, seconds_until(end) * DNS_SHARE, on_facts)
 
-    def doubt(self, reason: str, settings: Settings, mail: Mail) -> Doubt | None:
-        """The doubt about an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
+    def exemption(self, reason: str, settings: Settings, mail: Mail) -> ConditionalExemption | None:
+        """The exemption of an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
         question = self._question(settings, mail, spf=reason != UNSUSPICIOUS, dnsbl=reason == UNSUSPICIOUS)
-        return None if question is None else Doubt(reason, question)
+        return None if question is None else ConditionalExemption(reason, question)
 
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
         """The question whose answer may shorten the wait, if there is one."""

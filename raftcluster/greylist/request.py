@@ -7,7 +7,7 @@ from copy import copy
 
 from raftcluster.greylist.addresses import plain_address, recipient_forms, service_of, simple_sender
 from raftcluster.greylist.client_names import must_wait_longer, pool_of
-from raftcluster.greylist.lookups.facts import Doubt
+from raftcluster.greylist.lookups.facts import ConditionalExemption
 from raftcluster.machines.greylist.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
 from raftcluster.machines.greylist.check import ACCESS_LINE, ALIASED, CLIENT, HASHED, HEAD, NULL_SENDER, REPEATED, Mail
 from raftcluster.machines.greylist.clients import client_key
@@ -39,7 +39,7 @@ class CheckRequest:
     """As a record has it."""
     is_access_line = False
     """The command has the flag `ACCESS_LINE`. Set with the aliases."""
-    doubt: Doubt | None = None
+    exemption: ConditionalExemption | None = None
     """Set if the request is submitted only when DNS objects to its exemption."""
 
     def __init__(

@@ -51,7 +51,7 @@ class NodeState:
     """Learners that have all but the newest entries."""
     signed: bool = False
     """True if this node's signature of the tombstone is committed."""
-    entombed: bool = False
+    endorsed: bool = False
     """True if a majority of the voters has signed the tombstone."""
     recorded: bool = False
     """True if the tombstone is in this node's archive."""

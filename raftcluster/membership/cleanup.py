@@ -81,7 +81,7 @@ class Teardown:
         self._recorded = self._recorded or kept.holds(view.facts.cluster_id, event_id)
         return {
             "signed": self._node_id in signed,
-            "entombed": is_endorsed(manifest.voters, signed),
+            "endorsed": is_endorsed(manifest.voters, signed),
             "recorded": self._recorded,
         }
 

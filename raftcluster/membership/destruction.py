@@ -40,11 +40,11 @@ def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Ac
     """The node's next actions, in this order."""
     live = view.live()
     if local.node_id not in live:
-        return [Wipe()] if local.recorded else [RecordDestruction(decided)] if local.entombed else []
+        return [Wipe()] if local.recorded else [RecordDestruction(decided)] if local.endorsed else []
     signing: list[Action] = []
     if not local.signed and view.head is not None and local.node_id in view.head.content().voters:
         signing.append(SignTombstone())
-    if not local.entombed:
+    if not local.endorsed:
         if local.destroying_s >= DESTROY_SECONDS:
             text = "the cluster is being destroyed, and less than a majority of it has signed the tombstone"
             signing.append(Alarm("destroy-waits", f"{text}: start the members that are down"))
@@ -65,8 +65,8 @@ def _may_wipe(local: NodeState, missing: set[str], has_reported: bool) -> bool:
         return not local.links and bool(missing) and local.destroying_s >= FAREWELL_SECONDS and not local.leader
     if missing & set(local.links):
         return False
-    patience = FAREWELL_SECONDS * ((1 if missing else 0) + (1 if local.leader and local.links else 0))
-    return local.destroying_s >= patience
+    longest_wait = FAREWELL_SECONDS * ((1 if missing else 0) + (1 if local.leader and local.links else 0))
+    return local.destroying_s >= longest_wait
 
 
 def _destroy(

@@ -74,8 +74,8 @@ def test_an_id_of_other_commands_returns_no_wrong_result() -> None:
     assert isinstance(callers.told[0][0][1], OutcomeUnknown)
 
 
-def test_a_doubtful_call_never_ends_in_unavailable() -> None:
+def test_an_unresolved_call_never_ends_in_unavailable() -> None:
     callers = Callers(1, named=True)
-    callers.calls.doubtful = True
+    callers.calls.is_unresolved = True
     callers.calls.answer(None, Unavailable("no leader took it"))
     assert isinstance(callers.told[0][0][1], OutcomeUnknown)

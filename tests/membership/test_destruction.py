@@ -56,15 +56,15 @@ def test_no_node_goes_on_before_a_majority_has_signed() -> None:
     assert actions(log, replace(HERE, signed=True, recorded=True)) == []
     waiting = replace(HERE, signed=True, destroying_s=DESTROY_SECONDS)
     assert actions(log, waiting) == [Alarm], "however long it takes"
-    assert actions(log, replace(HERE, signed=True, entombed=True)) == [RecordDestruction]
-    assert actions(log, replace(HERE, entombed=True)) == [SignTombstone, RecordDestruction], (
+    assert actions(log, replace(HERE, signed=True, endorsed=True)) == [RecordDestruction]
+    assert actions(log, replace(HERE, endorsed=True)) == [SignTombstone, RecordDestruction], (
         "one signature more does no harm"
     )
 
 
 def test_it_is_recorded_by_all_before_any_goes() -> None:
     log = destroying()
-    here = replace(HERE, signed=True, entombed=True, recorded=True)
+    here = replace(HERE, signed=True, endorsed=True, recorded=True)
     assert decide(log.view, here) == [Propose(["recorded", "n1"])]
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
@@ -83,7 +83,7 @@ def test_who_is_down_is_not_waited_for_long() -> None:
     log = destroying()
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
-    here = replace(HERE, signed=True, entombed=True, recorded=True, links={"n2": 3})
+    here = replace(HERE, signed=True, endorsed=True, recorded=True, links={"n2": 3})
     follower = replace(here, node_id="n2", leader=False, links={"n1": 3})
     assert actions(log, follower) == []
     assert actions(log, replace(follower, destroying_s=FAREWELL_SECONDS)) == [Wipe]
@@ -94,7 +94,7 @@ def test_who_is_down_is_not_waited_for_long() -> None:
 
 def test_a_follower_that_no_peer_hears_any_more_goes_by_itself() -> None:
     log = destroying()
-    alone = replace(HERE, node_id="n3", leader=False, signed=True, entombed=True, recorded=True, links={})
+    alone = replace(HERE, node_id="n3", leader=False, signed=True, endorsed=True, recorded=True, links={})
     assert decide(log.view, alone) == [Propose(["recorded", "n3"])]
     assert actions(log, replace(alone, destroying_s=FAREWELL_SECONDS)) == [Wipe]
 

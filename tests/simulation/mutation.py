@@ -29,7 +29,7 @@ PROFILES: Final = {
     "ack_gate": "static",
     "vote_request_gate": "membership_snapshot",
     "vote_grant_gate": "power",
-    "patience": "slow_disks",
+    "disk_latency": "slow_disks",
     "single": "single",
     "applied": "snapshot",
     "recover": "snapshot",

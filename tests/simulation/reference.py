@@ -133,19 +133,19 @@ class Reference:
     def _carry_out(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
         for packed in operations:
-            machine, ident, born, commands = unpack(packed)
+            machine, ident, submit_index, commands = unpack(packed)
             if ident in self._recent:
                 continue
             results: list[list[Any]] = []
             for command in commands:
-                if born < self._floor:
+                if submit_index < self._floor:
                     results.append([UNKNOWN])
                     continue
                 result, by = self._operation(machine, command, stamp)
                 change += by
                 results.append(result)
                 self._told(index, machine, ident, command, result, stamp)
-            if born >= self._floor:
+            if submit_index >= self._floor:
                 self.results[ident] = results
             self._recent[ident] = results
             new.append((ident, results))

@@ -159,7 +159,7 @@ class Resident:
             changing=leader and replica.journal.change_after(replica.engine.commit_index),
             caught_up=[each for each in learners if replica.caught_up(each)] if leader else (),
             signed=ending is not None and self.name in ending.signatures,
-            entombed=ending is not None and is_endorsed(voters, list(ending.signatures)),
+            endorsed=ending is not None and is_endorsed(voters, list(ending.signatures)),
             recorded=self.recorded,
             destroying_s=0.0 if self._destroying is None else now - self._destroying,
             founder=self._all.founder == self.name,

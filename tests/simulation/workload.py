@@ -37,7 +37,7 @@ class Client:
 
     def __init__(self, number: int, ident: bytes, machine: str, commands: list[Any]) -> None:
         self.number, self.ident, self.machine, self.commands = number, ident, machine, commands
-        self.born: int | None = None
+        self.submit_index: int | None = None
         self.asked = 0.0
         """When it was sent first, in true time."""
         self.tries = 0
@@ -172,11 +172,11 @@ class Workload:
             return
         client.tries += 1
         replica = process.replica
-        if client.born is None:
-            client.born, client.asked = replica.engine.applied, world.time
+        if client.submit_index is None:
+            client.submit_index, client.asked = replica.engine.applied, world.time
             if client.machine == "greylist":
                 client.commands = [_made_at(process.name, each) for each in client.commands]
-        operation = Operation(client.machine, client.ident, client.born, client.commands)
+        operation = Operation(client.machine, client.ident, client.submit_index, client.commands)
         answer = partial(self._answered, client)
         process.run(lambda: replica.submit(operation, answer))
         process.wake()

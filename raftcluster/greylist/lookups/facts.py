@@ -21,7 +21,7 @@ class DnsQuestion(NamedTuple):
     """DNSBLs."""
 
 
-class Doubt(NamedTuple):
+class ConditionalExemption(NamedTuple):
     """An exemption that stands unless DNS objects."""
 
     reason: str

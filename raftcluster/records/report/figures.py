@@ -23,7 +23,7 @@ from raftcluster.records.maillog.merge import Batches, Logged, to_batch
 from raftcluster.records.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 from raftcluster.records.report.waits import SILENCE_SECONDS, MailWait, OpenWaits
 
-PATIENCE_HOURS: Final = 4
+RETRY_HOURS: Final = 4
 """A mail counts as `waiting` for so long after its last attempt, then as `stopped`."""
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)
 HOURLY_SECONDS: Final = 3 * 86_400
@@ -141,7 +141,7 @@ class _Figures:
                 tally.waits[wait.seconds] += 1
                 self._causes[wait.why] += 1
                 self._rank(self._longest, wait)
-        elif self._now - wait.last < PATIENCE_HOURS * 3_600:
+        elif self._now - wait.last < RETRY_HOURS * 3_600:
             if self._count(wait.node, wait.first, "waiting"):
                 self._rank(self._waiting, wait)
         elif self._count(wait.node, wait.first, "stopped"):

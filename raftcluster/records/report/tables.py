@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from raftcluster.records.report.figures import PATIENCE_HOURS, local
+from raftcluster.records.report.figures import RETRY_HOURS, local
 from raftcluster.records.report.rows import OUTCOMES, Counts, FirstAttempt, GreylistReport, StoppedRow
 
 LABELS: Final = dict(zip(OUTCOMES, ("passed at once", "delayed", "still waiting", "never came back"), strict=True))
@@ -114,7 +114,7 @@ def _summary(total: Counts) -> list[str]:
         f"Mails: {total['mails']:,}, counted once per recipient; {counts['at_once']} passed at once.",
         f"Saved: {counts['stopped']} never came back after the last deferral.",
         f"Cost: {counts['delayed']} delayed{waits}.",
-        f"Still waiting: {counts['waiting']}, deferred in the last {PATIENCE_HOURS} hours.",
+        f"Still waiting: {counts['waiting']}, deferred in the last {RETRY_HOURS} hours.",
     ]
 
 

@@ -3,7 +3,7 @@
 
 const REFRESH_MS = 2000;
 const BACKGROUND_MS = 30000; // The title of a hidden tab still tells the state.
-const PATIENCE_MS = 10000;
+const TIMEOUT_MS = 10000;
 const MEAN_SECONDS = 10;
 const LEVELS = ["ok", "warning", "critical"];
 const REASONS = { new: "First attempt", early: "Retried too early" };
@@ -212,7 +212,7 @@ async function refresh() {
   clearTimeout(timer);
   if (overview && isPaused) return;
   try {
-    const text = await get("overview", AbortSignal.timeout(PATIENCE_MS));
+    const text = await get("overview", AbortSignal.timeout(TIMEOUT_MS));
     if (mine !== round) return;
     overview = JSON.parse(text);
     showOverview();
