@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import errno
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import wraps
@@ -285,6 +286,41 @@ class Mailbox:
         while self._items:
             self._deliver(*self._items.popleft())
         self._after()
+
+
+class Answers(Mailbox):
+    """Futures of one loop, which any thread resolves with `put(future, *answer)`. One that is overdue gets the empty tuple.
+
+    They share a timer, because one for each would make a check a tenth dearer.
+    """
+
+    STEP_SECONDS = 0.1
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop, self._resolve)
+        self._ends: dict[asyncio.Future[Any], float] = {}
+        self._is_watching = False
+
+    def expect(self, future: asyncio.Future[Any], seconds: float) -> None:
+        """Have the future become overdue after `seconds`. Loop thread."""
+        if future.done():
+            return
+        self._ends[future] = time.monotonic() + seconds
+        if not self._is_watching:
+            self._watch()
+
+    def _resolve(self, future: asyncio.Future[Any], *answer: object) -> None:
+        self._ends.pop(future, None)
+        if not future.done():
+            future.set_result(answer)
+
+    def _watch(self) -> None:
+        now = time.monotonic()
+        for future in [each for each, end in self._ends.items() if end < now]:
+            self._resolve(future)
+        self._is_watching = bool(self._ends)
+        if self._is_watching:
+            self.loop.call_later(self.STEP_SECONDS, self._watch)
 
 
 class Receiver(asyncio.BufferedProtocol):

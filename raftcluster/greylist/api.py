@@ -23,10 +23,10 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from raftcluster import limits
-from raftcluster.aio import Mailbox, twin
+from raftcluster.aio import Answers, twin
 from raftcluster.arguments import check_deadline, invalid, to_seconds
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
@@ -98,11 +98,6 @@ def check_types(mail: Mail) -> None:
             raise invalid(name, given[name], "give text")
 
 
-def _resolve(future: asyncio.Future[Any], *answer: object) -> None:
-    if not future.done():  # A caller that is cancelled does not cancel the decision.
-        future.set_result(answer)
-
-
 class Greylist:
     """Checks, explanations, statistics and settings. Every method may be called from any thread; `submit` also from a node's callback, all
     others wait. Times are in seconds."""
@@ -137,7 +132,7 @@ class Greylist:
         self.correspondents = Correspondents(host, self._decider)
         """The addresses that local users write to."""
         self._dns = None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt)
-        self._mailbox: Mailbox | None = None
+        self._answers: Answers | None = None
         """For the event loop that has called `acheck` last."""
 
     def check(
@@ -185,19 +180,16 @@ class Greylist:
     ) -> Verdict:
         """`check` from asyncio."""
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        loop, mailbox = asyncio.get_running_loop(), self._mailbox
-        if mailbox is None or mailbox.loop is not loop:
-            mailbox = self._mailbox = Mailbox(loop, _resolve)
-        future: asyncio.Future[_Answer | tuple[()]] = loop.create_future()
+        loop, answers = asyncio.get_running_loop(), self._answers
+        if answers is None or answers.loop is not loop:
+            answers = self._answers = Answers(loop)
+        future = loop.create_future()
         if self._may_read(mail):
-            await asyncio.to_thread(self._submit_afresh, partial(mailbox.put, future), mail, deadline)
+            await asyncio.to_thread(self._submit_afresh, partial(answers.put, future), mail, deadline)
         else:
-            self._submit(partial(mailbox.put, future), mail, "", deadline)
-        timer = loop.call_later(deadline + GRACE_SECONDS, _resolve, future)
-        try:
-            answer = await future or await asyncio.to_thread(self._without_node, mail, deadline)
-        finally:
-            timer.cancel()
+            self._submit(partial(answers.put, future), mail, "", deadline)
+        answers.expect(future, deadline + GRACE_SECONDS)
+        answer = await future or await asyncio.to_thread(self._without_node, mail, deadline)
         return self._logged(mail, *answer)
 
     @in_c
@@ -291,12 +283,7 @@ class Greylist:
         """The reason why a mail passes without a look-up; SILENT or LISTED when it does not. Sets `request.exemption`."""
         if mail.authenticated:
             return "authenticated"
-        current = request.current
-        ruling = self.lists.rule(
-            request.client, mail.client_name, request.sender, request.recipient, current.opted_in_only
-        )
-        reason = SILENT if ruling is None else ruling.rule
-        settings = current.settings
+        settings, reason = request.current.settings, self._listed(request, request.sender)
         if reason == SILENT:
             if mail.spf_pass and settings.skip_spf:
                 return SPF
@@ -311,13 +298,15 @@ class Greylist:
 
     def _is_allowed_for_sender_alone(self, request: CheckRequest, mail: Mail) -> bool:
         """True if the exemption of an allowed mail rests on an address that any client can claim."""
-        current = request.current
-        if mail.spf_pass or built_in_exemption(current.settings, mail.client_name, request.recipient):
+        if mail.spf_pass or built_in_exemption(request.current.settings, mail.client_name, request.recipient):
             return False
-        ruling = self.lists.rule(
-            request.client, mail.client_name, _NO_ADDRESS, request.recipient, current.opted_in_only
-        )
-        return ruling is None or ruling.rule != ALLOWED
+        return self._listed(request, _NO_ADDRESS) != ALLOWED
+
+    def _listed(self, request: CheckRequest, sender: bytes) -> str:
+        """The lists' rule for the request with this sender."""
+        name, opted_in_only = request.mail.client_name, request.current.opted_in_only
+        ruling = self.lists.rule(request.client, name, sender, request.recipient, opted_in_only)
+        return SILENT if ruling is None else ruling.rule
 
     def _may_read(self, mail: Mail) -> bool:
         """True if `_submit` may have to read tables, which waits for the tick thread."""
@@ -385,11 +374,8 @@ class Greylist:
 
     def _explain(self, mail: Mail, consistency: Consistency, is_overturned: bool = False) -> dict[str, Value]:
         """The explanation by lists and records. `is_overturned`: an entry that allows the mail does not count."""
-        client, client_name, sender, recipient = mail[:4]
         current = self._decider.read("local")
-        settings = current.settings
-        opted_in_only = settings.recipients == "opted-in"
-        ruling = self.lists.ruling(client, client_name, sender, recipient, opted_in_only, consistency)
+        ruling = self.lists.ruling(*mail[:4], current.opted_in_only, consistency)
         if is_overturned:
             ruling = ruling._replace(rule=SILENT)
         if current.former_widths:
@@ -400,7 +386,7 @@ class Greylist:
         elif self._local is not None:
             self._local.find_allowed_network(request)
         own = Own() if self._local is None else self._local.find(request)
-        read = partial(explain, request, ruling, Own() if settings.replicate else own)
+        read = partial(explain, request, ruling, Own() if current.replicate else own)
         explanation = self._host.query(NAME, read, consistency=consistency)
         explanation["degraded_here"] = self._decider.degraded_of(request.key)
         explanation["alone_first_seen_ms"] = None if own.record is None else own.record.record.first

@@ -12,7 +12,7 @@ from raftcluster.greylist.request import CheckRequest
 from raftcluster.machine import ReadTables
 from raftcluster.machines.greylist.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
 from raftcluster.machines.greylist.record import node_text
-from raftcluster.machines.greylist.rules import DEFER, PASS, Triplet, decide
+from raftcluster.machines.greylist.rules import DEFER, PASS, decide
 from raftcluster.machines.greylist.tombstones import ActiveTombstones
 
 _EXEMPTIONS: Final = {
@@ -32,14 +32,13 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
     settings = current.settings
     is_longer = request.waits != current.waits
     delay = request.waits.delay // 1000 if is_longer else settings.delay
-    triplet = Triplet(request.network, request.sender, request.recipient)
     tombstones = ActiveTombstones(tables, now)
     _, record = living_record(tables, request.key, own.record, tombstones, now)
     _, known = living_client(tables, request.network, own.client, tombstones, now)
     related = living_related(tables, request, own.related, tombstones, now)
     is_allowed = known is not None and known.is_allowed(now, settings.auto_allow)
     first, expires, passed, kind = standing_of(record, related, now, request.waits)
-    action, _, _, before, left, delayed = decide(first, expires, passed, now, request.waits, not triplet.sender)
+    action, _, _, before, left, delayed = decide(first, expires, passed, now, request.waits, not request.sender)
     if kind in (ATTEMPT, FORMER):  # The record that decides is another triplet's.
         record = next(
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
@@ -66,9 +65,7 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
         text += " (under a former network width)"
     if ruling.rule not in (SILENT, LISTED):
         action, left, rule, text = PASS, 0, ruling.rule, f"no wait: {_EXEMPTIONS[ruling.rule]}"
-    elif read_inherited(
-        tables, inherited_keys(settings, request.mail, now, request.may_be_allowed), triplet.pack(), now
-    ):
+    elif read_inherited(request, inherited_keys(settings, request.mail, now, request.may_be_allowed), tables, now):
         action, left, rule, text = PASS, 0, INHERITED.reason, "no wait: the previous greylister knew it"
     elif ruling.rule == SILENT and known is not None and is_allowed:
         action, left, rule = PASS, 0, "client"
@@ -86,10 +83,10 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
         "seconds_left": -(-left // 1000),
         "passes_at_ms": now + left,
         "key": request.key.hex(),
-        "network": triplet.network.decode(),
+        "network": request.network.decode(),
         "pool": (current.has_aliases and settings.pools and request.mail.pool) or request.pool or None,
-        "sender": triplet.sender.decode("utf-8", "backslashreplace"),
-        "recipient": triplet.recipient.decode("utf-8", "backslashreplace"),
+        "sender": request.sender.decode("utf-8", "backslashreplace"),
+        "recipient": request.recipient.decode("utf-8", "backslashreplace"),
         "first_seen_ms": record.first if record else None,
         "last_seen_ms": record.last if record else None,
         "expires_ms": record.expires if record else None,

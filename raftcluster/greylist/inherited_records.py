@@ -19,7 +19,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.machine import NAME, read_record, read_settings
 from raftcluster.machines.greylist.record import Record, node_label
-from raftcluster.machines.greylist.rules import PASS, Triplet, key_of
+from raftcluster.machines.greylist.rules import PASS, pack_triplet
 from raftcluster.machines.greylist.settings import Settings
 from raftcluster.machines.greylist.tombstones import ActiveTombstones
 
@@ -33,21 +33,17 @@ def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: boo
     return [key for each in schemes for key in each.keys(mail.client, mail.sender, mail.recipient)[:count]]
 
 
-def read_inherited(tables: ReadTables, keys: list[bytes], triplet: bytes, now: int) -> Record | None:
-    """The inherited record by which a packed triplet passes; None if there is none, or the triplet has passed by itself."""
-    own_key = key_of(triplet)
-    own = read_record(tables, own_key)
+def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables, now: int) -> Record | None:
+    """The inherited record by which a triplet passes; None if there is none, or the triplet has passed by itself."""
+    own, triplet = read_record(tables, request.key), pack_triplet(request.network, request.sender, request.recipient)
     if own is not None and own.passed and now < own.expires:
         return None
     for key in keys:
-        record = None if key == own_key else read_record(tables, key)
-        if (
-            record is None
-            or record.expires <= now
-            or ActiveTombstones(tables, now).covers(own_key, record.first, triplet)
-        ):
+        record = None if key == request.key else read_record(tables, key)
+        if record is None or record.expires <= now:
             continue
-        if record.passed or now - record.first >= read_settings(tables).waits.delay:
+        has_waited = record.passed or now - record.first >= read_settings(tables).waits.delay
+        if has_waited and not ActiveTombstones(tables, now).covers(request.key, record.first, triplet):
             return record
     return None
 
@@ -71,10 +67,10 @@ class InheritedRecords:
         keys = inherited_keys(request.current.settings, request.mail, self._now, request.may_be_allowed)
         if not keys:
             return False
-        triplet, found = Triplet(request.network, request.sender, request.recipient).pack(), None
+        found = None
         with suppress(RaftclusterError):  # The check itself deals with a node that cannot read or submit.
             found, now = self._host.query(
-                NAME, lambda tables, now: (read_inherited(tables, keys, triplet, now), now), deadline=deadline
+                NAME, lambda tables, now: (read_inherited(request, keys, tables, now), now), deadline=deadline
             )
             self._now = now
             if found is not None:

@@ -326,9 +326,8 @@ class GreylistLists:
             return known, now
         entries = self._read_entries(deadline)
         with self._lock:
-            if self._contents.revision <= revision and not self._contents.is_current(
-                revision, now
-            ):  # Else another thread was faster.
+            # Another thread may have been faster.
+            if self._contents.revision <= revision and not self._contents.is_current(revision, now):
                 files = {file: known.files.get(file) or KeyedEntries.from_file(file, parts[file]) for file in parts}
                 self._contents = _Contents(revision, entries, files, ListIndex(entries, now, files.values()))
             return self._contents, now
