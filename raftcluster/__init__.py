@@ -10,206 +10,113 @@ and loads the engine, the storage and TLS only when a name is used that needs th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+import typing
 
-from raftcluster import former_names
+from raftcluster import former_names, version
 from raftcluster.errors import (
-    AddressInUse,
-    BackupDamaged,
-    BackupForeign,
-    ChecksFailed,
-    Damaged,
-    DataVersion,
-    Excluded,
-    LinkRefused,
-    MissingPrivilege,
-    MixedRealms,
-    NotRunning,
-    OtherCluster,
-    OutcomeUnknown,
-    PushFailed,
-    RaftclusterError,
-    Refusal,
-    Rejected,
-    Removed,
-    StorageFailed,
-    StorageFull,
-    StorageRefusal,
-    Unavailable,
+    AddressInUse as AddressInUse,
+    BackupDamaged as BackupDamaged,
+    BackupForeign as BackupForeign,
+    ChecksFailed as ChecksFailed,
+    Damaged as Damaged,
+    DataVersion as DataVersion,
+    Excluded as Excluded,
+    LinkRefused as LinkRefused,
+    MissingPrivilege as MissingPrivilege,
+    MixedRealms as MixedRealms,
+    NotRunning as NotRunning,
+    OtherCluster as OtherCluster,
+    OutcomeUnknown as OutcomeUnknown,
+    PushFailed as PushFailed,
+    RaftclusterError as RaftclusterError,
+    Refusal as Refusal,
+    Rejected as Rejected,
+    Removed as Removed,
+    StorageFailed as StorageFailed,
+    StorageFull as StorageFull,
+    StorageRefusal as StorageRefusal,
+    Unavailable as Unavailable,
 )
-from raftcluster.host import Consistency, Host
-from raftcluster.machine import ReadTables, StateMachine, Tables
-from raftcluster.migration import Migration
-from raftcluster.status import ClusterOverview, NodeStatus
-from raftcluster.version import VERSION
+from raftcluster.host import Consistency as Consistency, Host as Host
+from raftcluster.machine import ReadTables as ReadTables, StateMachine as StateMachine, Tables as Tables
+from raftcluster.migration import Migration as Migration
+from raftcluster.status import ClusterOverview as ClusterOverview, NodeStatus as NodeStatus
 
-if TYPE_CHECKING:
-    from raftcluster.apis.config.api import Config
-    from raftcluster.apis.leases.api import Leases
-    from raftcluster.apis.leases.holder import Lease
-    from raftcluster.apis.notifications.api import Notifications
-    from raftcluster.apis.quarantine.api import Quarantine
-    from raftcluster.apis.quarantine.delivery import SmtpDelivery
-    from raftcluster.consensus.pysyncobj_adapter import ENGINE_VERSION
-    from raftcluster.greylist.api import Greylist
-    from raftcluster.greylist.predecessors.move import move_in
-    from raftcluster.greylist.verdict import Verdict
+if typing.TYPE_CHECKING:
+    from raftcluster.apis.config.api import Config as Config
+    from raftcluster.apis.leases.api import Leases as Leases
+    from raftcluster.apis.leases.holder import Lease as Lease
+    from raftcluster.apis.notifications.api import Notifications as Notifications
+    from raftcluster.apis.quarantine.api import Quarantine as Quarantine
+    from raftcluster.apis.quarantine.delivery import SmtpDelivery as SmtpDelivery
+    from raftcluster.consensus.pysyncobj_adapter import ENGINE_VERSION as ENGINE_VERSION
+    from raftcluster.greylist.api import Greylist as Greylist
+    from raftcluster.greylist.predecessors.move import move_in as move_in
+    from raftcluster.greylist.verdict import Verdict as Verdict
     from raftcluster.hosts.deployment import (
-        Artefact,
-        Pushed,
-        Way,
-        artefact,
-        install,
-        installed_artefact,
-        setup,
-        uninstall,
-        upgrade,
+        Artefact as Artefact,
+        Pushed as Pushed,
+        Way as Way,
+        artefact as artefact,
+        install as install,
+        installed_artefact as installed_artefact,
+        setup as setup,
+        uninstall as uninstall,
+        upgrade as upgrade,
     )
-    from raftcluster.hosts.discovery.candidate import Candidate, Survey
-    from raftcluster.hosts.discovery.host_checks import Checked
-    from raftcluster.hosts.preflight.checks import Report
-    from raftcluster.hosts.remote.hostkeys import HostKey
-    from raftcluster.hosts.remote.ssh import Login
-    from raftcluster.hosts.search import Wanted, browse, discover, examine, known_hosts
-    from raftcluster.lifecycle import backup
-    from raftcluster.lifecycle.backup.restore import restore
+    from raftcluster.hosts.discovery.candidate import Candidate as Candidate, Survey as Survey
+    from raftcluster.hosts.discovery.host_checks import Checked as Checked
+    from raftcluster.hosts.preflight.checks import Report as Report
+    from raftcluster.hosts.remote.hostkeys import HostKey as HostKey
+    from raftcluster.hosts.remote.ssh import Login as Login
+    from raftcluster.hosts.search import (
+        Wanted as Wanted,
+        browse as browse,
+        discover as discover,
+        examine as examine,
+        known_hosts as known_hosts,
+    )
+    from raftcluster.lifecycle import backup as backup
+    from raftcluster.lifecycle.backup.restore import restore as restore
     from raftcluster.lifecycle.bootstrap import (
-        import_bundle,
-        init,
-        join,
-        request_certificate,
-        verify_certificates,
-        write_bundle,
+        import_bundle as import_bundle,
+        init as init,
+        join as join,
+        request_certificate as request_certificate,
+        verify_certificates as verify_certificates,
+        write_bundle as write_bundle,
     )
-    from raftcluster.lifecycle.destruction import bury
-    from raftcluster.lifecycle.rejoin import rejoin
-    from raftcluster.lifecycle.scrub import scrub, verify_config
-    from raftcluster.machines.leases.machine import LeaseHeld, LeaseLost
-    from raftcluster.machines.notifications.machine import Notification
-    from raftcluster.machines.quarantine.envelope import Envelope
-    from raftcluster.membership.address_change import readdress
-    from raftcluster.native import EXTENSION_STATE
-    from raftcluster.node.alarms.health import NodeHealth
-    from raftcluster.node.mail_logs import read_logs
-    from raftcluster.node.node import Node
-    from raftcluster.records.events.log import read_events
-    from raftcluster.records.maillog.postgrey import postgrey_lines
-    from raftcluster.records.report.figures import greylist_report
-    from raftcluster.records.report.page import report_html
-    from raftcluster.records.report.postgreyreport import postgreyreport_lines
-    from raftcluster.records.report.rows import GreylistReport
-    from raftcluster.records.report.tables import report_tables
-    from raftcluster.request_ids import once
-    from raftcluster.server.call_server import WorkerServer
-    from raftcluster.server.service import Service
-    from raftcluster.server.web.monitoring_files import alert_rules, dashboard
-    from raftcluster.server.worker import Worker
-    from raftcluster.transport.interpreter import set_interpreter
+    from raftcluster.lifecycle.destruction import bury as bury
+    from raftcluster.lifecycle.rejoin import rejoin as rejoin
+    from raftcluster.lifecycle.scrub import scrub as scrub, verify_config as verify_config
+    from raftcluster.machines.leases.machine import LeaseHeld as LeaseHeld, LeaseLost as LeaseLost
+    from raftcluster.machines.notifications.machine import Notification as Notification
+    from raftcluster.machines.quarantine.envelope import Envelope as Envelope
+    from raftcluster.membership.address_change import readdress as readdress
+    from raftcluster.native import EXTENSION_STATE as EXTENSION_STATE
+    from raftcluster.node.alarms.health import NodeHealth as NodeHealth
+    from raftcluster.node.mail_logs import read_logs as read_logs
+    from raftcluster.node.node import Node as Node
+    from raftcluster.records.events.log import read_events as read_events
+    from raftcluster.records.maillog.postgrey import postgrey_lines as postgrey_lines
+    from raftcluster.records.report.figures import greylist_report as greylist_report
+    from raftcluster.records.report.page import report_html as report_html
+    from raftcluster.records.report.postgreyreport import postgreyreport_lines as postgreyreport_lines
+    from raftcluster.records.report.rows import GreylistReport as GreylistReport
+    from raftcluster.records.report.tables import report_tables as report_tables
+    from raftcluster.request_ids import once as once
+    from raftcluster.server.call_server import WorkerServer as WorkerServer
+    from raftcluster.server.service import Service as Service
+    from raftcluster.server.web.monitoring_files import alert_rules as alert_rules, dashboard as dashboard
+    from raftcluster.server.worker import Worker as Worker
+    from raftcluster.transport.interpreter import set_interpreter as set_interpreter
 
-__all__ = [
-    "ENGINE_VERSION",
-    "EXTENSION_STATE",
-    "AddressInUse",
-    "Artefact",
-    "BackupDamaged",
-    "BackupForeign",
-    "Candidate",
-    "Checked",
-    "ChecksFailed",
-    "ClusterOverview",
-    "Config",
-    "Consistency",
-    "Damaged",
-    "DataVersion",
-    "Envelope",
-    "Excluded",
-    "Greylist",
-    "GreylistReport",
-    "Host",
-    "HostKey",
-    "Lease",
-    "LeaseHeld",
-    "LeaseLost",
-    "Leases",
-    "LinkRefused",
-    "Login",
-    "Migration",
-    "MissingPrivilege",
-    "MixedRealms",
-    "Node",
-    "NodeHealth",
-    "NodeStatus",
-    "NotRunning",
-    "Notification",
-    "Notifications",
-    "OtherCluster",
-    "OutcomeUnknown",
-    "PushFailed",
-    "Pushed",
-    "Quarantine",
-    "RaftclusterError",
-    "ReadTables",
-    "Refusal",
-    "Rejected",
-    "Removed",
-    "Report",
-    "Service",
-    "SmtpDelivery",
-    "StateMachine",
-    "StorageFailed",
-    "StorageFull",
-    "StorageRefusal",
-    "Survey",
-    "Tables",
-    "Unavailable",
-    "Verdict",
-    "Wanted",
-    "Way",
-    "Worker",
-    "WorkerServer",
-    "alert_rules",
-    "artefact",
-    "backup",
-    "browse",
-    "bury",
-    "dashboard",
-    "discover",
-    "examine",
-    "greylist_report",
-    "import_bundle",
-    "init",
-    "install",
-    "installed_artefact",
-    "join",
-    "known_hosts",
-    "move_in",
-    "once",
-    "postgrey_lines",
-    "postgreyreport_lines",
-    "read_events",
-    "read_logs",
-    "readdress",
-    "rejoin",
-    "report_html",
-    "report_tables",
-    "request_certificate",
-    "restore",
-    "scrub",
-    "set_interpreter",
-    "setup",
-    "uninstall",
-    "upgrade",
-    "verify_certificates",
-    "verify_config",
-    "write_bundle",
-]
-
-__version__: Final = VERSION
+__version__: typing.Final = version.VERSION
 
 former_names.register()
 
 
-_HOMES: Final = {
+_HOMES: typing.Final = {
     "raftcluster.consensus.pysyncobj_adapter": "ENGINE_VERSION",
     "raftcluster.native": "EXTENSION_STATE",
     "raftcluster.hosts.deployment": "Artefact Pushed Way artefact install installed_artefact setup uninstall upgrade",
@@ -256,8 +163,11 @@ _HOMES: Final = {
 }
 """Module -> the names above that it defines. They are imported when they are first used."""
 
+if not typing.TYPE_CHECKING:  # Type checkers cannot compute it, and take `import name as name` for public.
+    __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_HOMES.values()).split() + ["backup"]
 
-def __getattr__(name: str) -> Any:
+
+def __getattr__(name: str) -> typing.Any:
     for module, names in _HOMES.items():
         if name in names.split():
             found = globals()[name] = getattr(former_names.load(module), name)

@@ -1,0 +1,19 @@
+"""Type checkers and programs find the same public names in `raftcluster`."""
+
+from __future__ import annotations
+
+import ast
+from importlib import import_module
+from pathlib import Path
+
+import raftcluster
+
+
+def test_the_names_that_type_checkers_see_are_those_of_the_package() -> None:
+    tree = ast.parse(Path(raftcluster.__file__).read_text())
+    imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
+    homes = {alias.name: node.module for node in imports for alias in node.names if alias.asname == alias.name}
+    assert sorted(homes) == sorted(raftcluster.__all__)
+    assert raftcluster.backup.save is import_module(f"{homes.pop('backup')}.backup").save
+    for name, module in homes.items():
+        assert getattr(raftcluster, name) is getattr(import_module(str(module)), name), name
