@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from contextlib import closing
 from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from raftcluster.storage.ports import Row, Snapshot
+from raftcluster.storage.ports import Row
 
 RANGE_BITS: Final = 8
 _INNER: Final = 2**RANGE_BITS - 1
@@ -61,15 +60,3 @@ class Ranges:
 def table_digest(ranges: Iterable[Range]) -> str:
     """The digest of a table, from all its ranges in order. Hexadecimal."""
     return hashlib.sha256(b"".join(each.digest for each in ranges)).hexdigest()
-
-
-def digest(snapshot: Snapshot) -> dict[str, str]:
-    """Table -> digest, without empty tables. Equal on all nodes at the same `snapshot.index`. Consumes and closes the snapshot. Thread:
-    any."""
-    open_ranges: dict[str, Ranges] = {}
-    ended: dict[str, list[Range]] = {}
-    with closing(snapshot.chunks) as chunks:
-        for table, rows in chunks:
-            ranges = open_ranges.setdefault(table, Ranges())
-            ended.setdefault(table, []).extend(ranges.add(rows))
-    return {table: table_digest([*ended[table], ranges.end()]) for table, ranges in open_ranges.items()}

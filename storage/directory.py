@@ -161,9 +161,8 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory. Idempotent."""
         if self._lock is not None:
-            fcntl.flock(
-                self._lock, fcntl.LOCK_UN
-            )  # A process that was forked without Python's knowledge may have it, too.
+            # A process that was forked without Python's knowledge may have it, too.
+            fcntl.flock(self._lock, fcntl.LOCK_UN)
             os.close(self._lock)
             self._lock = None
             forks.forget_files(self._files)

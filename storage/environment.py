@@ -95,10 +95,8 @@ class Environment:
 
     def database(self, name: str, transaction: Transaction | None = None) -> Database:
         """The handle of a named database, which is created when absent. Void when `transaction` is aborted. Thread: the writing one."""
-        if transaction is not None:
-            return self._env.open_db(name.encode(), txn=transaction)
         try:
-            return self._env.open_db(name.encode())
+            return self._env.open_db(name.encode(), txn=transaction)
         except lmdb.Error as error:
             raise self.refusal(error) from error
 

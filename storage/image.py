@@ -14,12 +14,9 @@ from operator import itemgetter, lt
 from typing import Final
 
 from raftcluster.errors import StorageFailed
-from raftcluster.storage.ports import Chunk, Row, Snapshot
+from raftcluster.storage.ports import Changes, Chunk, Row, Snapshot
 
 PIECE_ROWS: Final = 64  # rows of a chunk that are not in the store
-
-Changes = Mapping[bytes, bytes | None]
-"""key -> new value, None removes."""
 
 
 class Image:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -46,15 +47,10 @@ class LocalStore:
         """The keys that begin with `prefix`, in order."""
         with self._lock:
             environment, values = self._open()
-            found = []
             with environment.reading() as transaction:
                 cursor = transaction.cursor(db=values)
-                if cursor.set_range(prefix):
-                    for key in cursor.iternext(keys=True, values=False):
-                        if not key.startswith(prefix):
-                            break
-                        found.append(bytes(key))
-            return found
+                keys = cursor.iternext(keys=True, values=False) if cursor.set_range(prefix) else ()
+                return list(takewhile(lambda key: key.startswith(prefix), keys))
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set `key`."""

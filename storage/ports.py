@@ -34,6 +34,9 @@ Row = tuple[bytes, bytes]
 Chunk = tuple[str, list[Row]]
 """(table, rows in key order). The chunks of a table follow each other, in key order."""
 
+Changes = Mapping[bytes, bytes | None]
+"""key -> new value; None removes the key."""
+
 TABLE_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,31}\.[a-z][a-z0-9_]{0,63}")
 """`machine.table`, the name of its LMDB database. Names without a dot are the storage's own."""
 
@@ -120,8 +123,8 @@ class Unit:
 
     index: int
     """The log index that the tables reach with it. It never decreases on disk."""
-    changes: Mapping[str, Mapping[bytes, bytes | None]]
-    """table -> key -> new value; None removes the key."""
+    changes: Mapping[str, Changes]
+    """By table."""
     anchor: bytes
     """The engine's state at this index: opaque here."""
 

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Final, cast
 from raftcluster import codec
 from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.bloom import BloomFilter
-from raftcluster.storage.ports import Row
+from raftcluster.storage.ports import Changes, Row
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
@@ -53,9 +53,6 @@ _REMOVED: Final = b"-"
 _KEPT: Final = b"+"
 _key: Final = itemgetter(0)
 
-Changes = Mapping[bytes, bytes | None]
-"""key -> new value; None removes the key."""
-
 
 @dataclass(frozen=True, slots=True)
 class RunBounds:
@@ -75,6 +72,10 @@ class RunBounds:
     """... and in between one for this many rows of the table."""
     slice_keys: int = 4_096
     """Keys swept in one transaction."""
+
+    def is_burst(self, rows: int, changes: int) -> bool:
+        """True when this many changes to a table of `rows` rows are worth a run."""
+        return changes >= self.burst_keys and rows >= self.burst_share * changes
 
     def full_runs(self, rows: int) -> int:
         """Runs of a full generation whose table has `rows` rows."""
@@ -269,6 +270,7 @@ def merged(
 
 
 # --- writing, within the transactions of the checkpoint thread
+# Generations are returned as they are once the transaction has ended; an aborted transaction changes nothing.
 
 
 def _put_in_parts(transaction: Transaction, run: Database, rows: Iterator[Row], number: int, *, append: bool) -> None:
@@ -296,76 +298,63 @@ def is_due(found: tuple[RunGeneration, ...]) -> bool:
     return len(found) > 1 or any(each.full for each in found)
 
 
-class RunWriter:
-    """Writes bursts into runs and sweeps runs into their tables.
+def add(
+    transaction: Transaction,
+    handle: Callable[[str], Database],
+    table: str,
+    found: tuple[RunGeneration, ...],
+    changes: Changes,
+    most: int,
+    length: int,
+) -> tuple[RunGeneration, ...]:
+    """Write `changes` into the newest run; a generation has at most `most` runs of `length` keys. `handle` opens or creates a database."""
 
-    The methods return the generations as they are once the transaction has ended; an aborted transaction changes nothing.
-    """
+    def is_full(run: str) -> bool:
+        return bool(transaction.stat(handle(run))["entries"] >= length)
 
-    def __init__(self, bounds: RunBounds) -> None:
-        self.bounds = bounds
+    if found and not found[-1].full:
+        *older, newest = found
+        next_run = len(newest.runs) < most and is_full(newest.runs[-1])
+    else:
+        older, next_run = [*found], True
+        newest = RunGeneration(found[-1].number + 1 if found else 1).emptied(most * length)
+    if next_run:
+        used = {run for each in (*older, newest) for run in each.runs}
+        name = next(n for n in (f"{table}{MARK}{at}" for at in count()) if n not in used)
+        newest = replace(newest, runs=(*newest.runs, name))
+    run = handle(newest.runs[-1])
+    newest.enter(changes, len(newest.runs))
+    is_empty = not transaction.stat(run)["entries"]
+    _put_in_parts(transaction, run, run_rows(changes), len(changes), append=is_empty)
+    if not older and len(newest.runs) >= most and is_full(newest.runs[-1]):
+        newest = replace(newest, full=True)
+    return (*older, newest)
 
-    def is_burst(self, rows: int, changes: int) -> bool:
-        """True when this many changes to a table of `rows` rows are worth a run."""
-        return changes >= self.bounds.burst_keys and rows >= self.bounds.burst_share * changes
 
-    def add(
-        self,
-        transaction: Transaction,
-        handle: Callable[[str], Database],
-        table: str,
-        found: tuple[RunGeneration, ...],
-        changes: Changes,
-        most: int,
-        length: int,
-    ) -> tuple[RunGeneration, ...]:
-        """Write `changes` into the newest run; a generation has at most `most` runs of `length` keys. `handle` opens or creates a database."""
+def due(
+    transaction: Transaction, handles: Mapping[str, Database], oldest: RunGeneration, written: int, room: int
+) -> float:
+    """Keys to sweep for `written` keys, so that the oldest generation is empty before the next one has `room` keys."""
+    rows = sum(transaction.stat(handles[run])["entries"] for run in oldest.runs)
+    return SWEEP_AHEAD * written * max(1.0, rows / room)
 
-        def is_full(run: str) -> bool:
-            return bool(transaction.stat(handle(run))["entries"] >= length)
 
-        if found and not found[-1].full:
-            *older, newest = found
-            next_run = len(newest.runs) < most and is_full(newest.runs[-1])
-        else:
-            older, next_run = [*found], True
-            newest = RunGeneration(found[-1].number + 1 if found else 1).emptied(most * length)
-        if next_run:
-            used = {run for each in (*older, newest) for run in each.runs}
-            name = next(n for n in (f"{table}{MARK}{at}" for at in count()) if n not in used)
-            newest = replace(newest, runs=(*newest.runs, name))
-        run = handle(newest.runs[-1])
-        newest.enter(changes, len(newest.runs))
-        is_empty = not transaction.stat(run)["entries"]
-        _put_in_parts(transaction, run, run_rows(changes), len(changes), append=is_empty)
-        if not older and len(newest.runs) >= most and is_full(newest.runs[-1]):
-            newest = replace(newest, full=True)
-        return (*older, newest)
-
-    def due(
-        self, transaction: Transaction, handles: Mapping[str, Database], oldest: RunGeneration, written: int, room: int
-    ) -> float:
-        """Keys to sweep for `written` keys, so that the oldest generation is empty before the next one has `room` keys."""
-        rows = sum(transaction.stat(handles[run])["entries"] for run in oldest.runs)
-        return SWEEP_AHEAD * written * max(1.0, rows / room)
-
-    def sweep(
-        self,
-        transaction: Transaction,
-        handles: Mapping[str, Database],
-        table: str,
-        generation: RunGeneration,
-        keys: int,
-    ) -> tuple[RunGeneration | None, int]:
-        """Move the next slice of about `keys` keys into the table. Returns the rest of the generation, None at its end, and the number
-        of moved keys."""
-        start = generation.position
-        sources = [
-            rows_from(transaction, handles[run], start or b"\0", behind=start is not None) for run in generation.runs
-        ]
-        lengths = [transaction.stat(handles[run])["entries"] for run in generation.runs]
-        found = next(merged(sources, _shares(keys, lengths), plain=False), None)
-        if found is None:
-            return None, 0
-        put_rows(transaction, handles[table], found)
-        return replace(generation, full=True, position=found[-1][0]), len(found)
+def sweep(
+    transaction: Transaction,
+    handles: Mapping[str, Database],
+    table: str,
+    generation: RunGeneration,
+    keys: int,
+) -> tuple[RunGeneration | None, int]:
+    """Move the next slice of about `keys` keys into the table. Returns the rest of the generation, None at its end, and the number
+    of moved keys."""
+    start = generation.position
+    sources = [
+        rows_from(transaction, handles[run], start or b"\0", behind=start is not None) for run in generation.runs
+    ]
+    lengths = [transaction.stat(handles[run])["entries"] for run in generation.runs]
+    found = next(merged(sources, _shares(keys, lengths), plain=False), None)
+    if found is None:
+        return None, 0
+    put_rows(transaction, handles[table], found)
+    return replace(generation, full=True, position=found[-1][0]), len(found)

@@ -150,14 +150,8 @@ def _end(position: SegmentPosition, length: int) -> int:
 
 
 def _is_head(head: bytes, sequence: int) -> bool:
-    checked, check = head[: _HEAD.size], head[_HEAD.size :]
-    return (
-        head[:1] == bytes((MARK,)) and head[_SEQUENCE] == _sequence(sequence) and check == _CHECK.pack(crc32(checked))
-    )
-
-
-def _sequence(number: int) -> bytes:
-    return number.to_bytes(8)
+    is_intact = head[_HEAD.size :] == _CHECK.pack(crc32(head[: _HEAD.size]))
+    return is_intact and head[0] == MARK and int.from_bytes(head[_SEQUENCE]) == sequence
 
 
 @dataclass(slots=True)

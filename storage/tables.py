@@ -23,10 +23,11 @@ is answered with False.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import islice, takewhile
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -57,7 +58,6 @@ REST_SECONDS: Final = 0.1  # between two slices of such a sweep
 REST_SHARE: Final = 8  # Such a slice is this much smaller, because the log is on the same disk.
 CLOSE_SECONDS: Final = 5.0  # for sweeping runs; the next process continues
 SWEEP_DEBT: Final = 8  # slices that a sweep may be late before units wait for it
-FIRST_PAGE: Final = 16  # rows of a scan that are read before `stop` is checked
 FILTER_KEYS: Final = 32_000_000  # Larger tables have no filter, which would take 32 MB.
 FILTER_BITS: Final = 8
 
@@ -102,19 +102,9 @@ class _View(FieldsInC["_View"]):
             rows = self.buffered[table].rows(self.transaction, begin, behind=begin < start, wanted=limit)
         else:
             rows = runs.rows_from(self.transaction, handle, begin, behind=begin < start)
-        found: list[Row] = []
-        page = FIRST_PAGE
-        while True:
-            before = len(found)
-            asked = min(page, limit - before)
-            found.extend(islice(rows, asked))
-            if stop is not None and found and found[-1][0] >= stop:
-                while found and found[-1][0] >= stop:
-                    found.pop()
-                return found
-            if len(found) < before + asked or len(found) == limit:
-                return found
-            page *= 4
+        if stop is not None:
+            rows = takewhile(lambda row: row[0] < stop, rows)
+        return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
 
     def tables(self) -> list[str]:
         return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
@@ -163,13 +153,11 @@ class LmdbTableStore:
         self._opened = 1
         """The number of times that the environment was opened; a view of an earlier time is void."""
         self._guard = threading.Lock()  # held while a snapshot reads, so that the environment is not closed under it
-        self._publishing = (
-            threading.Lock()
-        )  # held by the writer from the begin of a transaction until its state is published
+        self._publishing = threading.Lock()  # held by the writer through a transaction, until its state is published
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
         self._log = log
         # --- the checkpoint thread's
-        self._runs = runs.RunWriter(bounds)
+        self._bounds = bounds
         self._last_burst = 0.0
         """Monotonic time."""
         self._behind: float = 0
@@ -311,7 +299,7 @@ class LmdbTableStore:
     # --- the checkpoint thread
 
     def _run(self) -> None:
-        slice_keys = self._runs.bounds.slice_keys
+        slice_keys = self._bounds.slice_keys
         try:
             while (job := self._next()) is not None:
                 if not (self._checkpoint(*job) if len(job) == 2 else self._install(*job)):
@@ -335,7 +323,7 @@ class LmdbTableStore:
                 return self._queue.get(timeout=REST_SECONDS)
             except Empty:
                 if time.monotonic() - self._last_burst > QUIET_SECONDS:
-                    self._sweep(self._runs.bounds.slice_keys // REST_SHARE, only_due=False)
+                    self._sweep(self._bounds.slice_keys // REST_SHARE, only_due=False)
         return self._queue.get()
 
     def _checkpoint(self, unit: Unit, done: _Done) -> bool:
@@ -347,9 +335,6 @@ class LmdbTableStore:
                 self._become("full", str(error))
                 if self._closing.wait(RETRY_SECONDS):
                     return False
-            except RaftclusterError as error:
-                self._become("failed", str(error))
-                return False
             else:
                 self._become("ok", "")
                 done(written)
@@ -373,24 +358,21 @@ class LmdbTableStore:
                     handle = open_database(table)
                     found = generations.get(table, ())
                     rows = transaction.stat(handle)["entries"]
-                    is_burst = self._runs.is_burst(rows, len(changes))
+                    is_burst = self._bounds.is_burst(rows, len(changes))
                     most = self._most_runs(table, handles, rows) if found or is_burst else 0
-                    if found or most >= min(runs.LEAST_RUNS, self._runs.bounds.runs):
-                        most, length = max(1, most), self._runs.bounds.full_run(rows)
+                    if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
+                        most, length = max(1, most), self._bounds.full_run(rows)
                         bursts += is_burst
-                        generations[table] = self._runs.add(
-                            transaction, open_database, table, found, changes, most, length
-                        )
-                        due += self._runs.due(transaction, handles, generations[table][0], len(changes), most * length)
+                        generations[table] = runs.add(transaction, open_database, table, found, changes, most, length)
+                        due += runs.due(transaction, handles, generations[table][0], len(changes), most * length)
                     else:  # Neighbouring keys share pages, so sorting saves page copies.
                         runs.put_rows(transaction, handle, runs.in_order(changes))
-                    if (
-                        table in filters
-                    ):  # Also into a full one: a view of this unit may begin before its state is published.
+                    if table in filters:
+                        # Also into a full one: a view of this unit may begin before its state is published.
                         filters[table].add(changes)
                         if filters[table].left < 0:
                             del filters[table]
-                    if table not in filters and len(changes) >= self._runs.bounds.burst_keys:
+                    if table not in filters and len(changes) >= self._bounds.burst_keys:
                         names = [table, *(run for each in generations.get(table, ()) for run in each.runs)]
                         if made := self._new_filter(transaction, [handles[name] for name in names]):
                             filters[table] = made
@@ -406,7 +388,7 @@ class LmdbTableStore:
     def _new_filter(self, transaction: Transaction, databases: list[Database]) -> BloomFilter | None:
         """A filter of the keys of a table and its runs, with room for half as many again and two generations; None for too many."""
         rows = sum(transaction.stat(each)["entries"] for each in databases)
-        room = rows + rows // 2 + 2 * self._runs.bounds.generation_keys(rows)
+        room = rows + rows // 2 + 2 * self._bounds.generation_keys(rows)
         if room > FILTER_KEYS:
             return None
         made = BloomFilter(room, FILTER_BITS)
@@ -417,7 +399,7 @@ class LmdbTableStore:
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
         """The runs that each of two generations of `table` may have, leaving enough databases for other tables."""
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
-        return min(self._runs.bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
+        return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 
     def _sweep(self, keys: int, *, only_due: bool) -> int:
         """Move a slice of about `keys` keys from runs into their table. Returns the number of keys, at least 1, or 0 when there is
@@ -432,7 +414,7 @@ class LmdbTableStore:
                 state = self._state
                 row = state.row
                 with self._env.write() as transaction:
-                    left, moved = self._runs.sweep(transaction, state.handles, table, oldest, keys)
+                    left, moved = runs.sweep(transaction, state.handles, table, oldest, keys)
                     generations[table] = (*([left] if left else []), *newer)
                     if left is None:
                         for run in oldest.runs:
@@ -487,10 +469,9 @@ class LmdbTableStore:
 
     def _database(self, name: str, handles: Handles, transaction: Transaction) -> Database:
         """The handle of a database, which is created and added to `handles` when absent."""
-        handle = handles.get(name)
-        if handle is None:
-            handle = handles[name] = self._env.database(name, transaction)
-        return handle
+        if name not in handles:
+            handles[name] = self._env.database(name, transaction)
+        return handles[name]
 
     def _set_reached(
         self, transaction: Transaction, index: int, anchor: bytes, generations: Generations
@@ -539,7 +520,7 @@ class LmdbTableStore:
         self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
     ) -> tuple[RunGeneration, ...]:
         """The generations of `table` with their filters and slots filled."""
-        room = self._runs.bounds.generation_keys(transaction.stat(handles[table])["entries"])
+        room = self._bounds.generation_keys(transaction.stat(handles[table])["entries"])
         loaded = tuple(each.emptied(room) for each in found)
         for generation in loaded:
             for ordinal, run in enumerate(generation.runs, 1):

@@ -22,11 +22,11 @@ from raftcluster import Node, Verdict
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machine import ReadTables
-from raftcluster.storage.digest import digest
 from tests.chaos.clients import CLIENTS, Client
 from tests.chaos.ledger import NAME as LEDGER
 from tests.chaos.ledger import PAGE, Ledger, read_page
 from tests.chaos.recorder import Recorder
+from tests.support.digests import digest
 
 PRODUCT = "chaos/1"
 MACHINES = tuple(all_machines([Ledger()]))

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.storage.digest import digest
 from tests.support.clusters import Cluster
+from tests.support.digests import digest
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -18,10 +18,10 @@ from raftcluster.codec import pack, unpack
 from raftcluster.consensus import snapshots
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import FrameError, Unavailable
-from raftcluster.storage.digest import digest
 from raftcluster.storage.ports import Unit
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.transport import frames
+from tests.support.digests import digest
 from tests.support.helpers import eventually, no_more_threads
 
 

@@ -13,9 +13,9 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import Operation, Result
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.machine import ReadTables, StateMachine
-from raftcluster.storage.digest import digest
 from raftcluster.storage.ports import Entry
 from tests.fuzz.source import EDGES, Source
+from tests.support.digests import digest
 from tests.support.memory_storage import MemoryDisk, MemoryTables
 
 Make = Callable[[], Sequence[StateMachine]]

@@ -15,9 +15,9 @@ import pytest
 
 from raftcluster import limits
 from raftcluster.errors import StorageFailed
-from raftcluster.storage.digest import digest
 from raftcluster.storage.ports import Unit
 from raftcluster.storage.tables import LmdbTableStore
+from tests.support.digests import digest
 from tests.support.helpers import eventually
 
 READERS = "sum(line.split()[-1].isdecimal() for line in env.readers().splitlines()[1:])"

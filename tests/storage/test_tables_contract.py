@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from raftcluster import limits
 from raftcluster.errors import Unavailable
 from raftcluster.storage import tables
-from raftcluster.storage.digest import digest
 from raftcluster.storage.ports import Chunk, Health, Snapshot, TableStore, Unit
 from tests.storage.models import Tables, change, content, table_history
 from tests.storage.stores import TABLES, Bench, bench_of
+from tests.support.digests import digest
 from tests.support.helpers import eventually, memory
 
 

@@ -49,7 +49,7 @@ from raftcluster.greylist.verdict import Verdict
 from raftcluster.host import Consistency
 from raftcluster.membership.keystore import Keystore
 from raftcluster.node.node import READY_SECONDS
-from raftcluster.storage.digest import digest
+from tests.support.digests import digest
 
 IN_FLIGHT = 32
 TRIPLETS = 150  # few, so that records are counted up again and again, by all nodes
