@@ -65,8 +65,6 @@ def unpack(
             reader.feed(data)
             reader.skip()
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=_no_extension)  # bounds lengths by that of `data`
-    except FrameError:
-        raise
     except (ValueError, TypeError, RecursionError, OverflowError, MemoryError, msgpack.UnpackException) as error:
         raise FrameError(f"malformed value: {_reason(error)}", subject="frame") from error
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from hashlib import blake2b
+from itertools import chain, count
 from typing import Final
 
 from raftcluster.errors import Rejected
@@ -17,20 +18,7 @@ from raftcluster.errors import Rejected
 ID_BYTES: Final = 16
 
 
-class _Ids:
-    """The given id for the first command, and for each further one an id that depends on its number."""
-
-    def __init__(self, ident: bytes) -> None:
-        self._ident, self._count = ident, 0
-
-    def next(self) -> bytes:
-        self._count += 1
-        if self._count == 1:
-            return self._ident
-        return blake2b(self._ident, digest_size=ID_BYTES, salt=self._count.to_bytes(ID_BYTES, "big")).digest()
-
-
-_ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
+_ids: Final[ContextVar[Iterator[bytes] | None]] = ContextVar("raftcluster.request_ids", default=None)
 
 
 @contextmanager
@@ -41,7 +29,11 @@ def once(ident: bytes) -> Iterator[None]:
     """
     if type(ident) is not bytes or len(ident) != ID_BYTES:
         raise Rejected(f"a request id has {ID_BYTES} bytes", subject="request id")
-    token = _ids.set(_Ids(ident))
+
+    def derive(number: int) -> bytes:
+        return blake2b(ident, digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
+
+    token = _ids.set(chain([ident], map(derive, count(2))))  # no generator: threads may share a context
     try:
         yield
     finally:
@@ -51,4 +43,4 @@ def once(ident: bytes) -> Iterator[None]:
 def request_id(chosen: bytes | None) -> bytes | None:
     """The id for the next command: the one that its caller has chosen, else the next one of the surrounding `once`, else None."""
     ids = _ids.get()
-    return chosen if chosen is not None or ids is None else ids.next()
+    return chosen if chosen is not None or ids is None else next(ids)

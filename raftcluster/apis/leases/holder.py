@@ -21,7 +21,6 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from types import TracebackType
 from typing import Final, Self
 
 from raftcluster import limits
@@ -131,9 +130,7 @@ class Lease:
         """Acquire it. Raises `LeaseHeld` when it is held by another."""
         return self._entered(self.acquire())
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         self.release()
 
     async def aacquire(self, *, wait: float | None = None) -> bool:
@@ -152,15 +149,13 @@ class Lease:
 
     async def arelease(self) -> bool:
         """`release` from asyncio; carried out also when it is cancelled."""
-        return await asyncio.shield(asyncio.ensure_future(asyncio.to_thread(self.release)))
+        return await asyncio.shield(asyncio.to_thread(self.release))
 
     async def __aenter__(self) -> Self:
         """Acquire it. Raises `LeaseHeld` when it is held by another."""
         return self._entered(await self.aacquire())
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         await self.arelease()
 
     def _entered(self, acquired: bool) -> Self:

@@ -51,9 +51,8 @@ def to_dump(files: list[Path]) -> str:
         for file in sorted(files[0].parent.glob("log.[0-9]*")):
             shutil.copyfile(file, Path(copy, file.name))
         identity = {}
-        if (
-            os.geteuid() == 0
-        ):  # Recovery writes to the files that the logs name, so it gets only the rights of their owner.
+        if os.geteuid() == 0:
+            # Recovery writes to the files that the logs name, so it gets only the rights of their owner.
             owner = files[0].stat()
             identity = {"user": owner.st_uid, "group": owner.st_gid, "extra_groups": []}
             for file in (*Path(copy).iterdir(), Path(copy)):

@@ -153,9 +153,8 @@ class _Move:
             part = ((key, records[key].pack()) for key in keys[at : at + _PART_ROWS])
             return put_all(part, api.put, None if at else why)["forgotten"]
 
-        with ThreadPoolExecutor(
-            2, "raftcluster-move-in"
-        ) as pool:  # One command is packed and synced while another is applied.
+        # One command is packed and synced while another is applied.
+        with ThreadPoolExecutor(2, "raftcluster-move-in") as pool:
             forgotten = sum(pool.map(put_part, range(0, len(keys), _PART_ROWS)))
         clients = [[key, client.pack()] for key, client in rows.clients.items()]
         for at in range(0, len(clients), BATCH_ROWS):
@@ -195,9 +194,8 @@ class _Move:
 
     def _configure(self, wanted: dict[str, Value]) -> None:
         changes = {name: value for name, value in wanted.items() if value != getattr(self.settings, name)}
-        settings = Settings.of(
-            {**self.settings.values(), **changes, "lab": True}
-        )  # `configure` sets it for a short delay.
+        # `configure` sets `lab` for a short delay.
+        settings = Settings.of({**self.settings.values(), **changes, "lab": True})
         if changes and not self._dry_run:
             self._greylist.configure(changes, **self._origin)
         self.settings = settings
