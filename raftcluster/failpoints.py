@@ -12,8 +12,6 @@ import signal
 from collections.abc import Iterator
 from typing import Final
 
-from raftcluster.native import in_c
-
 VARIABLE: Final = "RAFTCLUSTER_FAILPOINT"
 
 NAMES: Final = {
@@ -72,7 +70,6 @@ _passes: Iterator[int] = iter(())
 """Counts down to 0, at which the process ends. `next` is atomic, so any thread may reach a failpoint."""
 
 
-@in_c
 def reach(name: str) -> None:
     """Kill the process if `name` is armed. Thread: any."""
     if _armed is not None and _armed == name and next(_passes, None) == 0:

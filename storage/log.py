@@ -28,7 +28,6 @@ from typing import Final
 
 from raftcluster import failpoints, limits
 from raftcluster.errors import RaftclusterError, StorageFailed, StorageFull, Unavailable
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record
@@ -57,7 +56,7 @@ class _Segment:
     """The greatest index of an entry that was appended in it."""
 
 
-class LogStore(FieldsInC["LogStore"]):
+class LogStore:
     """Implements `ports.Log`, where the methods are documented, in the directory `path`. `on_durable` is called for a ticket before
     `block` returns it."""
 
@@ -132,12 +131,8 @@ class LogStore(FieldsInC["LogStore"]):
     def submit(self, records: Sequence[Record]) -> int:
         self._ticket += 1
         if self.health != "failed" and not self._closed:
-            self._enqueue((self._ticket, records))
+            self._queue.put((self._ticket, records))
         return self._ticket
-
-    @in_c
-    def _enqueue(self, submitted: tuple[int, Sequence[Record]] | None) -> None:
-        self._queue.put(submitted)
 
     def block(self) -> int:
         with self._changed:
@@ -154,7 +149,7 @@ class LogStore(FieldsInC["LogStore"]):
         if not self._closed:
             self._closed = True
             self._closing.set()
-            self._enqueue(None)
+            self._queue.put(None)
             self._writer.join()
             self._release()
 
@@ -172,7 +167,6 @@ class LogStore(FieldsInC["LogStore"]):
             logger.exception("the log writer stopped")
             self._become("failed", disk.failed(self._path, f"the log writer stopped: {error!r}"))
 
-    @in_c
     def _gather(self, waiting: list[tuple[int, Sequence[Record]]]) -> bool:
         """Add the queued records to `waiting`. Blocks until there are any, or for a while when the disk is full. False when closing."""
         if waiting:

@@ -62,6 +62,7 @@ cpdef tuple Applier_apply(Applier self, entry):
     stamp = APPLY_ENTRY.scope["operations"].entry_stamp(command)
     if stamp is None or self._removed or self.overlay._open:
         return APPLY_ENTRY.python(self, entry)
+    reach = APPLY_ENTRY.scope["failpoints"].reach
     reach("entry.apply.before")
     self.stamp = max(self.stamp, stamp)
     cdef set touched = set()

@@ -174,7 +174,7 @@ class EnginePeer(_PackageNode):  # type: ignore[misc]
 
 
 class EngineGuard(Protocol):
-    """What the engine asks of `guard.Guard`."""
+    """The part of `guard.Guard` that the engine calls."""
 
     linked: set[str]
 

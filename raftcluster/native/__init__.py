@@ -1,4 +1,4 @@
-"""The optional C extension: the usual case of the functions that every check goes through. Raft and the links have no part in it.
+"""The optional C extension: the usual case of the functions that every check goes through. Raft, its log and the links have no part in it.
 
 A function marked `@in_c` has a counterpart in Cython, in the `.pxi` file beside its module. The Python function is the specification.
 The counterpart has the same results and effects; for anything unusual, it calls the Python function before it has changed anything.

@@ -9,12 +9,11 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_SET_ITEM
-from libc.errno cimport EINTR, errno
 from libc.math cimport trunc
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport qsort
 from libc.string cimport memchr, memcmp, memcpy
-from posix.unistd cimport getpid, pwrite, read
+from posix.unistd cimport getpid, read
 
 import time
 
@@ -93,9 +92,7 @@ cdef new_named_tuple(type kind, tuple fields):
     return made
 
 
-include "raftcluster/failpoints.pxi"
 include "raftcluster/codec.pxi"
-include "storage/log.pxi"
 include "storage/bloom.pxi"
 include "storage/runs.pxi"
 include "storage/tables.pxi"

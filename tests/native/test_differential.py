@@ -43,7 +43,7 @@ def test_an_outdated_build_is_not_used(tmp_path):
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
         shutil.copytree(checkout.ROOT / folder, tmp_path / folder, symlinks=True, ignore=changing)
-    (tmp_path / "storage/log.pxi").write_text("")
+    (tmp_path / "storage/runs.pxi").write_text("")
     code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import raftcluster; print(raftcluster.EXTENSION_STATE)"
     with start("on", "-c", code) as command:
         assert command.stdout.read().startswith("outdated")
@@ -63,12 +63,3 @@ def test_functions_have_equal_results_and_errors():
     calls = Counter(line.split()[0] for line in common_lines("tests.native.functions", SEED, 5_000 * SCALE))
     print(calls)
     assert set(calls.values()) == {5_000 * SCALE}
-
-
-def test_the_log_keeps_its_contract_in_python(tmp_path):
-    """The other tests run with the extension, and this part has no transcript to compare."""
-    files = ["storage/test_log", "storage/test_log_faults"]
-    options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"]
-    with start("off", "-m", "pytest", *options, *(f"tests/{each}.py" for each in files)) as tests:
-        print(tests.stdout.read())
-    assert tests.returncode == 0

@@ -107,7 +107,7 @@ def test_a_ticket_is_reported_before_block_can_return_it(tmp_path: Path) -> None
     log = LogStore(tmp_path / "log")
     seen: list[tuple[int, int]] = []
     log.on_durable = lambda ticket: seen.append((ticket, log._durable))
-    for index in (1, 2):  # The extension leaves the first entry to Python.
+    for index in (1, 2):
         log.submit(appends(index, index))
         log.block()
     log.close()

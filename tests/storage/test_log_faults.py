@@ -133,7 +133,7 @@ def test_a_log_whose_folder_is_made_is_durable_there(tmp_path: Path, monkeypatch
 
 @contextmanager
 def writing_to(log: LogStore, path: str, flags: int) -> Iterator[None]:
-    """The kernel itself refuses the writes, so that the extension meets the error, too."""
+    """The kernel itself refuses the writes."""
     segment, other = os.dup(log._file), os.open(path, flags)
     os.dup2(other, log._file)
     try:

@@ -93,6 +93,6 @@ def test_python_versions_that_can_install_a_wheel(name: str, fitting: list[tuple
 def test_an_outdated_extension_is_not_shipped(tmp_path: Path) -> None:
     checkout = _copy(Path(__file__).parents[3], tmp_path / "checkout")
     assert len(list(checkout.rglob("*.so"))) == (native.EXTENSION is not None)
-    with (checkout / "storage" / "log.pxi").open("a") as source:
+    with (checkout / "storage" / "runs.pxi").open("a") as source:
         source.write("# changed\n")
     assert list(_copy(checkout, tmp_path / "source").rglob("*.so")) == []
