@@ -15,13 +15,14 @@ import os
 import threading
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from copy import copy
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 from raftcluster import limits
+from raftcluster.aio import Mailbox
 from raftcluster.arguments import check_deadline, to_staleness
 from raftcluster.codec import Value
 from raftcluster.consensus.operations import ID_BYTES, Operation, Result, error_of
@@ -48,7 +49,6 @@ from raftcluster.transport.ports import Down, Event, Links, Up
 log = logging.getLogger("raftcluster.node")
 
 T = TypeVar("T")
-_Resolved = tuple[asyncio.Future[Value], Value, RaftclusterError | None]
 _Request = tuple[str, Value, Completion, bytes | None, float]
 """(machine, command, callback, id chosen by the caller, deadline by `time.monotonic`)"""
 _Box = SimpleQueue[tuple[Any, BaseException | None]]
@@ -126,7 +126,8 @@ class Runtime(FieldsInC["Runtime"]):
         self._wheel: dict[int, list[Calls]] = {}
         """Deadline in steps of `WHEEL_SECONDS`, rounded up -> calls. Tick thread only."""
         self._wheel_step = int(time.monotonic() / WHEEL_SECONDS)
-        self._futures: dict[asyncio.AbstractEventLoop, list[_Resolved]] = {}
+        self._mailbox: Mailbox | None = None
+        """Of the event loop that has called last."""
         self._apply_listeners: dict[str, list[Callable[[int], None]]] = {}
         self._role_listeners: list[Callable[[], None]] = []
         self._unresolved: OrderedDict[bytes, int] = OrderedDict()
@@ -256,7 +257,6 @@ class Runtime(FieldsInC["Runtime"]):
         self._witness.step()
         self._expire()
         links.flush()
-        self._resolve()
         if self._flushing is not None:
             self._flush(*self._flushing)
 
@@ -308,7 +308,6 @@ class Runtime(FieldsInC["Runtime"]):
             post = self._posts.popleft()
             if error is None:
                 post()
-        self._resolve()
         self._links.close()
 
     def _closed_error(self) -> Unavailable:
@@ -395,13 +394,6 @@ class Runtime(FieldsInC["Runtime"]):
             None, self._with_cause(OutcomeUnknown("no result came in time", subject="cluster", remedy=SAME_ID))
         )
 
-    def _resolve(self) -> None:
-        """Pass results to their event loops, with one call per loop."""
-        if self._futures:
-            futures, self._futures = self._futures, {}
-            for loop, results in futures.items():
-                _pass_to(loop, results)
-
     # ---- operations
 
     @in_c
@@ -446,16 +438,11 @@ class Runtime(FieldsInC["Runtime"]):
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """See `Host.apropose`."""
-        loop = asyncio.get_running_loop()
+        loop, mailbox = asyncio.get_running_loop(), self._mailbox
+        if mailbox is None or mailbox.loop is not loop:
+            mailbox = self._mailbox = Mailbox(loop, _resolve)
         future: asyncio.Future[Value] = loop.create_future()
-
-        def done(value: Value, error: RaftclusterError | None) -> None:
-            if self._closed:  # no step follows that would pass it on
-                _pass_to(loop, [(future, value, error)])
-            else:
-                self._futures.setdefault(loop, []).append((future, value, error))
-
-        self.submit(machine, command, done, id=request_id(id), deadline=deadline)
+        self.submit(machine, command, partial(mailbox.put, future), id=request_id(id), deadline=deadline)
         return await future
 
     # ---- reads
@@ -538,17 +525,10 @@ def _run_into(box: _Box, work: Callable[[], Any]) -> None:
         box.put((None, error))
 
 
-def _pass_to(loop: asyncio.AbstractEventLoop, results: Sequence[_Resolved]) -> None:
-    try:
-        loop.call_soon_threadsafe(_resolve_all, results)
-    except RuntimeError:
-        log.warning("%d results came for an event loop that is closed", len(results))
-
-
-def _resolve_all(results: Sequence[_Resolved]) -> None:
-    for future, value, error in results:
-        if not future.done():
-            if error is None:
-                future.set_result(value)
-            else:
-                future.set_exception(error)
+def _resolve(future: asyncio.Future[Value], value: Value, error: RaftclusterError | None) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(value)
+    else:
+        future.set_exception(error)
