@@ -12,6 +12,7 @@ import lzma
 import os
 import re
 import sys
+import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from importlib import import_module
@@ -38,6 +39,8 @@ OF_MACHINES = re.compile(r"\b(Cluster|Config|Greylist|Lease|Lists|Notifications|
 NO_UNIT_TESTS = {"e2e", "integration", "native", "released", "simulation"}
 SEED = 1
 LOG_ENTRIES, LOG_BYTES = 120, 500_000
+COMPRESSED_BYTES = 20_000
+"""Of one log: large random values would fill the repository."""
 FUZZED = 30
 """Seeded logs per machine."""
 PAUSES_MS = (1_000, 3_600_000, 3 * 86_400_000, 40 * 86_400_000, 400 * 86_400_000)
@@ -159,7 +162,8 @@ def record(file: Path) -> None:
 
     found = []
     for machine, entries in map(with_features, candidates(SEED)):
-        if sum(map(len, entries)) <= LOG_BYTES:
+        data = b"".join(entries)
+        if len(data) <= LOG_BYTES and len(zlib.compress(data)) <= COMPRESSED_BYTES:
             end = max(int.from_bytes(each[1:9]) for each in entries)
             found.append(covering(machine, entries + [entry(end + pause, []) for pause in PAUSES_MS]))
     earlier = [each for release in RELEASES[:-1] for each in load(release)]

@@ -14,6 +14,7 @@ from typing import Any
 from raftcluster import limits
 from raftcluster.codec import pack
 from raftcluster.machines.greylist import aliases, check
+from raftcluster.machines.greylist.record_merge import ROWS_MAX
 from raftcluster.machines.greylist.settings import NAMES
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.fuzz.surfaces.lists import PATTERNS
@@ -110,24 +111,27 @@ def greylist_settings() -> Entries:
 
 
 def greylist_aliases() -> Entries:
-    """Few triplets that share fewer aliases, under waits of seconds: first attempts, retries and expiries meet."""
+    """Triplets that share aliases, under waits of seconds: first attempts, retries and expiries meet, also to the millisecond."""
     random = Random(1)
-    settings = {"delay": 2, "access_line_delay": 4, "window": 12, "life": 20, "auto_allow": 0}
+    settings = {"lab": True, "delay": 2, "access_line_delay": 3, "window": 6, "life": 9, "auto_allow": 0}
     yield [["configure", settings, "", "", None, "mx1"]]
-    keys = [bytes([n]) * 16 for n in range(40)]
     kinds = (aliases.ATTEMPT, aliases.FORMER, aliases.SENDER, aliases.CORRESPONDENT, aliases.VOUCHED, b"?")
 
-    def checked() -> bytes:
-        related = b"".join(
-            aliases.ALIAS.pack(random.choice(kinds), random.choice(keys[20:])) for _ in range(random.randrange(4))
-        )
-        flags = check.ALIASED | check.HASHED | random.choice((0, 0, check.REPEATED, check.ACCESS_LINE))
-        head = check.HEAD.pack(1, random.choice(keys[:30]), b"node%04d" % random.randrange(2), flags)
+    def key(second: int, is_alias: bool = False) -> bytes:
+        """Mostly a recent one."""
+        return bytes([second + 20 - random.randrange(random.choice((3, 6, 16))), is_alias]) * 8
+
+    def checked(second: int) -> bytes:
+        chosen = random.choices(kinds, (6, 3, 6, 2, 1, 1), k=random.randrange(4))
+        related = b"".join(aliases.ALIAS.pack(kind, key(second, kind in aliases.STORED)) for kind in chosen)
+        flags = check.ALIASED | check.HASHED | random.choice((0, 0, 0, check.REPEATED, check.ACCESS_LINE))
+        head = check.HEAD.pack(1, key(second), b"node%04d" % random.randrange(2), flags)
         return head + bytes(16) + related + bytes([len(related)])
 
-    for _ in range(60):
-        yield [checked() for _ in range(4)] + [["aliases", [[random.choice(keys[20:]), random.choice(keys[:30])]]]]
-    yield [["aliases", rows] for rows in (5, [[b"short", keys[0]]])]
+    for second in range(230):
+        yield [*(checked(second) for _ in range(4)), ["aliases", [[key(second, True), key(second)]]]]
+    yield [["aliases", rows] for rows in (5, [[b"short", key(0)]])]
+    yield [["aliases", [[bytes(16), bytes(16)]] * rows] for rows in (ROWS_MAX, ROWS_MAX + 1)]
 
 
 def lists_files() -> Entries:
