@@ -141,9 +141,10 @@ def test_tables_without_a_terminal_are_never_folded(
 
 def test_a_command_of_a_running_node_imports_nothing_of_what_makes_one() -> None:
     """Nor what draws tables, before there is one: a command would take three times as long."""
-    dear = ["cryptography", "lmdb", "pysyncobj", "rich"]
-    code = f"import sys, raftcluster.cli.main; print([each for each in {dear} if each in sys.modules])"
-    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "[]\n"
+    slow = ["cryptography", "lmdb", "raftcluster.consensus.pysyncobj_adapter", "rich"]
+    show = f"print([each for each in {slow} if each in sys.modules])"
+    code = f"import sys, raftcluster.cli.main; {show}; import raftcluster.node.node, rich; {show}"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines() == ["[]", str(slow)]
 
 
 def test_bytes_are_hexadecimal_in_json(capsys: pytest.CaptureFixture[str]) -> None:
