@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from raftcluster.consensus import pysyncobj_adapter
 from tests.support import jitter
+from tests.support.helpers import SEED
 
 pytest_plugins = ["tests.support.real_nodes"]
 
@@ -30,6 +31,10 @@ if "JITTER" in os.environ:
 
 if "mix_stderr" in inspect.signature(CliRunner).parameters:  # click 8.1, in `./run versions`
     CliRunner.__init__ = partialmethod(CliRunner.__init__, mix_stderr=False)
+
+
+def pytest_report_header() -> str:
+    return f"SEED={SEED}"
 
 
 @pytest.fixture(autouse=True)

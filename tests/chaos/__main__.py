@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import secrets
 import shutil
 import signal
 import sys
@@ -32,6 +31,7 @@ from tests.chaos.failover import failover
 from tests.chaos.faults import KINDS
 from tests.chaos.power import power
 from tests.chaos.timing import matrix
+from tests.support.helpers import SEED
 
 SECONDS = 60.0
 LONG_SECONDS = 600.0
@@ -53,7 +53,7 @@ def main() -> int:
     )
     parser.add_argument("--long", action="store_true", help="more faults, and longer ones")
     parser.add_argument("--nodes", type=int, choices=(3, 4, 5), default=3)
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(1_000_000), help="of the faults (default: any)")
+    parser.add_argument("--seed", type=int, default=SEED, help="of the faults (default: $SEED, or 1)")
     names = [kind.name for kind in KINDS]
     parser.add_argument(
         "--only", action="append", default=[], metavar="FAULT", choices=names, help=", ".join(names).replace("%", "%%")

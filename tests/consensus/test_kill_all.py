@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import random
 from pathlib import Path
 
 import pytest
 
 from tests.support.crashes.cluster import Cluster, places
+from tests.support.helpers import SEED
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -18,9 +18,7 @@ ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed
 
 @pytest.mark.timeout(480)
 def test_no_acknowledged_check_is_lost_and_none_is_applied_twice(tmp_path: Path) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    with Cluster(tmp_path, seed, places=places(tmp_path, NODES)) as cluster:
+    with Cluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
         cluster.found()
         for _ in range(ROUNDS):
             cluster.write()

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import random
 import sys
 from functools import partial
 from pathlib import Path
@@ -17,7 +16,7 @@ from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, Site, bare, changed, traces
 from tests.support.checkout import ROOT
 from tests.support.children import Child
-from tests.support.helpers import eventually
+from tests.support.helpers import SEED, eventually
 
 NEWER_VERSION = "99.0"
 NEWER = f"raftcluster/{NEWER_VERSION}"
@@ -137,7 +136,6 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
 
 def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: Path) -> None:
     newer = changed(artefact, tmp_path / "newer", "raftcluster/version.py", VERSION, NEWER_VERSION)
-    seed = random.SystemRandom().randrange(2**32)
     with bare(tmp_path, 3, 3) as site:
         before = {machine.name: traces(machine) for machine in site.machines}
         setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
@@ -146,7 +144,7 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
         wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
         site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", *wanted)
         leader = site.leader()
-        plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, seed]
+        plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, SEED]
         words = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.e2e.traffic", json.dumps(plan)]
         traffic = Child("traffic", site.admin.command(words), tmp_path / "traffic.log", pipes=True)
         try:
@@ -158,7 +156,7 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
         finally:
             traffic.stop()
         print(
-            f"seed {seed}: {sum(answers.values())} requests, {answers}, {len(wrong)} wrong; {moved} went to the next node"
+            f"seed {SEED}: {sum(answers.values())} requests, {answers}, {len(wrong)} wrong; {moved} went to the next node"
         )
         assert code == 0, (told, said)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]

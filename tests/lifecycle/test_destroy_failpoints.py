@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import shutil
 import signal
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from raftcluster import failpoints
 from raftcluster.membership.cleanup import MARKER
 from tests.support.crashes import deaths
 from tests.support.crashes.cluster import Cluster, places
-from tests.support.helpers import eventually
+from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -36,9 +35,8 @@ class Founded:
     """A cluster that was founded and stopped, to be copied."""
 
     def __init__(self, directory: Path) -> None:
-        self.seed = random.SystemRandom().randrange(2**32)
         self._places = places(directory, NODES)
-        with Cluster(directory, self.seed, places=self._places) as cluster:
+        with Cluster(directory, SEED, places=self._places) as cluster:
             cluster.found()
             self.addresses, self._ids = cluster.addresses, cluster.ids
             cluster.crash(range(NODES))
@@ -48,7 +46,7 @@ class Founded:
         made = places(directory, NODES)
         for old, new in zip(self._places, made, strict=True):
             shutil.copytree(old, new, dirs_exist_ok=True)
-        return Cluster(directory, self.seed, places=made, addresses=self.addresses)
+        return Cluster(directory, SEED, places=made, addresses=self.addresses)
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from raftcluster.server.client import Client
 from tests.cli.test_full_life import COMMAND, ENVIRONMENT, Host
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import SEED, eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -86,9 +86,7 @@ def test_a_minority_invites_and_mints_nothing(three: Cluster, soon_told: None) -
 
 
 def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(SEED)
     ports = free_ports(10)
     hosts = [Host(f"mx{n + 1}", tmp_path, *ports[2 * n : 2 * n + 2]) for n in range(5)]
     members, joiners = hosts[:3], hosts[3:]

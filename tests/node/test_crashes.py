@@ -10,14 +10,13 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, nullcontext
 from pathlib import Path
-from random import SystemRandom
 from typing import NamedTuple
 
 import pytest
 
 from tests.support.crashes import deaths
 from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster, Refused, places
-from tests.support.helpers import eventually
+from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -181,7 +180,7 @@ class Clusters:
         if self._free is None:
             self.close()
             directory = self._directories()
-            made = Cluster(directory, SystemRandom().randrange(2**32), places=places(directory, NODES), options=SMALL)
+            made = Cluster(directory, SEED, places=places(directory, NODES), options=SMALL)
             made = self._running.enter_context(made)
             made.found()
             return made
@@ -205,7 +204,6 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.name}-{case.work.__name__}-{case.leads}")
 def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: Clusters, case: Case) -> None:
     cluster = clusters.take()
-    print(f"seed {cluster.account.seed}")
     leader = cluster.leader()
     victim = leader if case.leads else next(number for number in range(NODES) if number != leader)
     with nullcontext() if case.work in (deaths.campaign, deaths.vote) else cluster.led_by(leader):

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 
 import lmdb
 import pytest
@@ -25,7 +25,7 @@ from raftcluster.records.verification import verifier
 from raftcluster.records.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
 from raftcluster.server.call_server import ControlServer
 from tests.support.clusters import NO_SENTINEL, Cluster
-from tests.support.helpers import eventually
+from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -94,10 +94,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Cluster) -> None:
-    seed = SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
     began = time.monotonic()
-    with load(list(cluster.nodes.values()), seed) as answered:
+    with load(list(cluster.nodes.values()), SEED) as answered:
         eventually(lambda: cluster.nodes[0].config.keys("load/"), what="changes of the configuration")
         reports: list[VerificationReport] = []
         for number in range(30):
