@@ -3,6 +3,7 @@ that a clock which a test has given to the engine is the engine's no more when a
 
 from __future__ import annotations
 
+import gc
 import inspect
 import os
 import time
@@ -35,6 +36,11 @@ if "mix_stderr" in inspect.signature(CliRunner).parameters:  # click 8.1, in `./
 
 def pytest_report_header() -> str:
     return f"SEED={SEED}"
+
+
+def pytest_collection_finish() -> None:
+    """Keep all that is imported out of the garbage collections, each of which would otherwise walk through it."""
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

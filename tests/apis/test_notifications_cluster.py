@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import signal
-import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +18,7 @@ from raftcluster.server.call_server import ControlServer
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -87,7 +87,7 @@ def test_a_consumer_at_the_command_line_goes_on_where_it_was(tmp_path: Path) -> 
         notifications = cluster.nodes[0].notifications
 
         def follow(number: int) -> Child:
-            arguments = [sys.executable, "-m", "raftcluster.cli", "-C", str(cluster.path(number)), "notifications"]
+            arguments = [*program(), "-C", str(cluster.path(number)), "notifications"]
             return Child(
                 "follow", [*arguments, "follow", "--consumer", "pager", "--json"], tmp_path / "log", pipes=True
             )

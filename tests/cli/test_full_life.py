@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -14,16 +12,15 @@ from typing import Any
 import pytest
 
 from tests.rollover.load import Load
-from tests.support.checkout import ROOT
+from tests.support import commands
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
+from tests.support.served import program, started
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 SECONDS = 90.0
 PER_SECOND = 100.0
-COMMAND = (sys.executable, "-m", "raftcluster.cli")
-ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
 class Host:
@@ -35,10 +32,9 @@ class Host:
         self.serving: Child | None = None
 
     def run(self, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
-        words = [*COMMAND, "-C", str(self.directory), *arguments]
-        return subprocess.run(words, input=given, capture_output=True, text=True, timeout=SECONDS, env=ENVIRONMENT)
+        return commands.run(self.directory, *arguments, given=given)
 
-    def said(self, *arguments: str, given: str = "") -> str:
+    def output(self, *arguments: str, given: str = "") -> str:
         """What a command prints that succeeds."""
         done = self.run(*arguments, given=given)
         print(f"{self.name}# raftcluster {' '.join(arguments)}\n{done.stdout}{done.stderr}", end="")
@@ -56,8 +52,8 @@ class Host:
 
     def launch(self) -> None:
         print(f"{self.name}# raftcluster serve")
-        words = [*COMMAND, "-C", str(self.directory), "serve", "--policy", self.policy, "--deadline", "30s"]
-        self.serving = Child(self.name, words, self.directory.with_suffix(".log"), env=ENVIRONMENT)
+        words = [*program(), "-C", str(self.directory), "serve", "--policy", self.policy, "--deadline", "30s"]
+        self.serving = started(self.name, words, self.directory.with_suffix(".log"))
 
     def kill(self) -> None:
         assert self.serving is not None
@@ -78,7 +74,7 @@ class Host:
         return status
 
     def join(self, member: Host, token: str) -> None:
-        self.said("join", member.address, "--node", self.name, "--listen", self.address, given=token)
+        self.output("join", member.address, "--node", self.name, "--listen", self.address, given=token)
         self.serve()
 
     def stop(self) -> int:
@@ -113,19 +109,19 @@ def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
         for host in hosts:
             stack.callback(host.end)
 
-        mx1.said("init", "--name", "mail", "--node", "mx1", "--listen", mx1.address)
+        mx1.output("init", "--name", "mail", "--node", "mx1", "--listen", mx1.address)
         mx1.serve()
         for number, host in ((2, mx2), (3, mx3)):
-            host.join(mx1, mx1.said("invite", host.name))
+            host.join(mx1, mx1.output("invite", host.name))
             mx1.votes(number)
-        mx1.said("config", "set", "kept", "through it all")
+        mx1.output("config", "set", "kept", "through it all")
         first = mx1.asked("certs")["generation"]
-        assert "in force" in mx2.said("certs", "rotate")
+        assert "in force" in mx2.output("certs", "rotate")
         mx1.votes(3)
         assert mx1.asked("certs")["generation"] == first + 1
 
         with Load([mx1, mx2, mx3], PER_SECOND, tmp_path) as load:
-            mx4.join(mx1, mx1.said("invite", "mx4"))
+            mx4.join(mx1, mx1.output("invite", "mx4"))
             mx1.votes(4)
             load.end()
         print(
@@ -133,16 +129,16 @@ def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
         )
         assert load.answers and load.errors == [] and load.degraded() == [], "the mail has noticed nothing"
 
-        mx1.said("transfer", "mx3")
+        mx1.output("transfer", "mx3")
         eventually(lambda: mx1.leader() == "mx3", SECONDS, "mx3 leads")
-        mx1.said("members", "remove", "mx3")
+        mx1.output("members", "remove", "mx3")
         mx1.votes(3)
         assert mx3.ended() == 13 and mx1.leader() in ("mx1", "mx2", "mx4"), "it has handed over, was told, and stops"
 
         eventually(lambda: mx1.asked("certs").get("generation") == first + 3, SECONDS, "a generation without mx3")
         mx4.kill()
         eventually(lambda: mx1.leader() in ("mx1", "mx2"), SECONDS, "one of the others leads")
-        token = mx1.said("members", "replace", "mx4", "mx5")
+        token = mx1.output("members", "replace", "mx4", "mx5")
         mx1.votes(2)
         mx5.join(mx1, token)
         mx1.votes(3)
@@ -150,48 +146,49 @@ def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
         mx4.launch()
         assert mx4.ended() == 13, "it was removed while it was dead, is shown that, and says so"
         assert "was removed from" in mx4.directory.with_suffix(".log").read_text()
-        assert mx4.run("serve").returncode == 13, "and does not start again"
+        mx4.launch()
+        assert mx4.ended() == 13, "and does not start again"
 
         request, bundle, backup = (str(tmp_path / name) for name in ("mx6.request", "mx6.bundle", "mail.backup"))
-        mx6.said("certs", "request", request, "--node", "mx6", "--listen", mx6.address)
-        mx1.said("certs", "export", "--request", request, bundle)
-        mx6.said("certs", "import", bundle)
+        mx6.output("certs", "request", request, "--node", "mx6", "--listen", mx6.address)
+        mx1.output("certs", "export", "--request", request, bundle)
+        mx6.output("certs", "import", bundle)
         mx6.serve()
         mx1.votes(4)
 
-        mx6.said("backup", "write", backup)
-        assert "mail" in mx6.said("backup", "verify", backup)
+        mx6.output("backup", "write", backup)
+        assert "mail" in mx6.output("backup", "verify", backup)
 
         for host in (mx2, mx5, mx6):
             host.kill()
         assert mx1.stop() == 0
-        assert "mx2" in mx1.said("recover", "--preview")
-        mx1.said("recover", "--confirm", "mail", "--reason", "three hosts have burnt down")
+        assert "mx2" in mx1.output("recover", "--preview")
+        mx1.output("recover", "--confirm", "mail", "--reason", "three hosts have burnt down")
         mx1.serve()
-        assert mx1.said("config", "get", "kept").strip() == "through it all"
+        assert mx1.output("config", "get", "kept").strip() == "through it all"
         mx2.launch()
         eventually(lambda: "recovered" in mx2.asked("status").get("alarms", ()), SECONDS, "who comes back is told")
         mx2.kill()
         shutil.rmtree(mx2.directory)
-        mx2.join(mx1, mx1.said("invite", "mx2"))
+        mx2.join(mx1, mx1.output("invite", "mx2"))
         mx1.votes(2)
         shutil.rmtree(mx4.directory)
-        mx4.join(mx1, mx1.said("invite", "mx4"))
+        mx4.join(mx1, mx1.output("invite", "mx4"))
         mx1.votes(3)
 
         mx4.kill()
         assert [row["reached"] for row in mx1.asked("destroy", "--dry-run")] == [True, True, False]
-        mx2.said("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
+        mx2.output("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
         assert [mx1.ended(), mx2.ended()] == [0, 0]
         assert not mx1.directory.exists() and not mx2.directory.exists() and mx4.directory.exists()
         assert "cluster-destroyed" in mx1.events() and "cluster-destroyed" in mx2.events()
 
-        mx1.said("init", "--name", "next", "--node", "mx1", "--listen", mx1.address)
+        mx1.output("init", "--name", "next", "--node", "mx1", "--listen", mx1.address)
         mx1.serve()
         mx4.launch()
         assert mx4.ended() == 0
         assert not mx4.directory.exists(), "it was down, and tore itself down when it was shown the tombstone"
         assert mx4.events()[-1] == "teardown-finished"
-        mx4.join(mx1, mx1.said("invite", "mx4"))
+        mx4.join(mx1, mx1.output("invite", "mx4"))
         mx1.votes(2)
         assert mx4.run("config", "get", "kept").returncode == 1, "nothing of the old cluster is in the next one"

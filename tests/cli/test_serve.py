@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,18 +12,18 @@ import pytest
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.server.client import Client
+from tests.support import commands
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
-
-COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 
 
 def run(directory: Path, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
     """The real command, to its end."""
-    command = [*COMMAND, "-C", str(directory), *arguments]
+    command = [*program(), "-C", str(directory), *arguments]
     return subprocess.run(command, input=given, capture_output=True, text=True, check=False, timeout=60)
 
 
@@ -32,7 +31,7 @@ def run(directory: Path, *arguments: str, given: str = "") -> subprocess.Complet
 def directory(tmp_path: Path) -> Path:
     """A cluster of one, not yet started, at ports that were free a moment ago."""
     (port,) = free_ports(1)
-    made = run(tmp_path / "mx1", "init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{port}")
+    made = commands.run(tmp_path / "mx1", "init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{port}")
     assert made.returncode == 0, made.stderr
     return tmp_path / "mx1"
 
@@ -45,7 +44,7 @@ def node(directory: Path, tmp_path: Path) -> Iterator[Child]:
 
 
 def serve(directory: Path, tmp_path: Path) -> Child:
-    arguments = [*COMMAND, "-C", str(directory), "serve", "--policy", f"unix:{tmp_path}/policy", "--deadline", "30s"]
+    arguments = [*program(), "-C", str(directory), "serve", "--policy", f"unix:{tmp_path}/policy", "--deadline", "30s"]
     child = Child("mx1", arguments, tmp_path / "log")
     eventually(lambda: child.alive() and answers(directory))
     return child
@@ -121,7 +120,7 @@ def test_what_is_watched_is_printed_until_interrupted(
     node: Child, directory: Path, tmp_path: Path, verb: tuple[str, ...], sign: str
 ) -> None:
     Client(directory / "control.sock").config.set("mail/limit", 5)
-    watching = Child("watch", [*COMMAND, "-C", str(directory), *verb, "--json"], tmp_path / "watch", pipes=True)
+    watching = Child("watch", [*program(), "-C", str(directory), *verb, "--json"], tmp_path / "watch", pipes=True)
     assert sign in watching.line(60)
     watching.process.send_signal(signal.SIGINT)
     assert watching.process.wait(60) == 0

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pty
 import subprocess
-import sys
 import termios
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 
 import raftcluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -28,7 +28,7 @@ def test_the_screen_fits_outlasts_a_restart_and_is_restored(tmp_path: Path) -> N
     seen, (terminal, device) = bytearray(), pty.openpty()
     termios.tcsetwinsize(device, (8, 60))
     os.set_blocking(terminal, False)
-    command = [sys.executable, "-m", "raftcluster.cli", "-C", tmp_path, "status", "--watch"]
+    command = [*program(), "-C", tmp_path, "status", "--watch"]
     with ExitStack() as stack:
         stack.callback(os.close, terminal)
         stack.callback(os.close, device)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from raftcluster.cli.main import main
 from raftcluster.server.call_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -37,7 +37,7 @@ def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_pa
             report = run("import", str(file))
             assert "12001 added" in report and "line 1: spam.example REJECT" in report
             eventually(lambda: passes("mx7.example"), SECONDS, "the import")
-            command = [sys.executable, "-m", "raftcluster.cli", *lists, "import", "--watch", str(file)]
+            command = [*program(), *lists, "import", "--watch", str(file)]
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watcher:
                 try:
                     assert watcher.stdout is not None and "0 added" in watcher.stdout.readline()

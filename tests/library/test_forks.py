@@ -19,7 +19,7 @@ from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = pytest.mark.usefixtures("real_nodes", "signs_in_child")
 
 OWNER = """
 import os, sys, time

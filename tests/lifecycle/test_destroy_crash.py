@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import signal
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,10 +14,10 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError
 from raftcluster.server.client import Client
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
+from tests.support.served import program, started
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 STEPS = [
     "destroy.record.before",
     "destroy.record.after",
@@ -37,8 +35,8 @@ STEPS = [
 
 def serve(path: Path, failpoint: str | None = None) -> Child:
     settings = {failpoints.VARIABLE: failpoint} if failpoint else {}
-    command = [*COMMAND, "-C", str(path), "serve", "--policy", "none"]
-    return Child("mx0", command, path.parent / "log", env={**os.environ, **settings})
+    command = [*program(), "-C", str(path), "serve", "--policy", "none"]
+    return started("mx0", command, path.parent / "log", **settings)
 
 
 def leads(path: Path) -> bool:

@@ -21,6 +21,7 @@ from raftcluster.storage.tables import LmdbTableStore
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import free_ports
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -96,7 +97,7 @@ def test_a_directory_is_refused_without_one_of_its_state_machines(
 
 def test_serve_refuses_a_missing_state_machine(path: Path) -> None:
     policy = f"inet:127.0.0.1:{free_ports(1)[0]}"
-    command = [sys.executable, "-m", "raftcluster.cli", "-C", str(path), "serve", "--policy", policy]
+    command = [*program(), "-C", str(path), "serve", "--policy", policy]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == DataVersion.exit_code, done.stderr
     assert "'counter'" in done.stderr and "Traceback" not in done.stderr

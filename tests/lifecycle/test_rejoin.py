@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -23,6 +22,7 @@ from raftcluster.membership.records import Generation
 from raftcluster.membership.tables import ClusterView
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 
@@ -35,7 +35,7 @@ def content(folder: Path) -> dict[str, bytes]:
 
 def command(path: Path, *arguments: str, failpoint: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, **({failpoints.VARIABLE: failpoint} if failpoint else {})}
-    line = [sys.executable, "-m", "raftcluster.cli", "-C", str(path), "rejoin", "--json", *arguments]
+    line = [*program(), "-C", str(path), "rejoin", "--json", *arguments]
     return subprocess.run(line, env=environment, input=stdin, capture_output=True, text=True, check=False)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -13,10 +12,12 @@ import pytest
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.server.client import Client
-from tests.cli.test_full_life import COMMAND, ENVIRONMENT, Host
+from tests.cli.test_full_life import Host
+from tests.support import commands
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import SEED, eventually, free_ports
+from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -93,12 +94,12 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
     with ExitStack() as stack:
         for host in hosts:
             stack.callback(host.end)
-        members[0].said("init", "--name", "mail", "--node", "mx1", "--listen", members[0].address)
+        members[0].output("init", "--name", "mail", "--node", "mx1", "--listen", members[0].address)
         members[0].serve()
         for number, host in ((2, members[1]), (3, members[2])):
-            host.join(members[0], members[0].said("invite", host.name))
+            host.join(members[0], members[0].output("invite", host.name))
             members[0].votes(number)
-        tokens = {host.name: members[0].said("invite", host.name) for host in joiners}
+        tokens = {host.name: members[0].output("invite", host.name) for host in joiners}
         status = members[0].asked("status")
         names = {row["id"]: row["name"] for row in status["members"]}
         leader = next(host for host in members if host.name == names[status["leader"]])
@@ -118,25 +119,13 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
         shown = {host.name: host.asked("certs") for host in hosts}
         assert len({each["generation"] for each in shown.values()}) == 1
         for host in hosts:
-            host.said("certs", "verify")
-        told = [row["subject"].split()[0] for row in others[0].asked("audit") if row["action"] == "join"]
-        assert sorted(told) == ["mx2", "mx3", "mx4", "mx5"], "each was let in once, however often it has asked"
+            host.output("certs", "verify")
+        joined = [row["subject"].split()[0] for row in others[0].asked("audit") if row["action"] == "join"]
+        assert sorted(joined) == ["mx2", "mx3", "mx4", "mx5"], "each was let in once, however often it has asked"
         for host in joiners:
             again = host.directory.with_name(f"{host.name}-thief")
-            words = [
-                *COMMAND,
-                "-C",
-                str(again),
-                "join",
-                others[0].address,
-                "--node",
-                host.name,
-                "--listen",
-                host.address,
-            ]
-            replay = subprocess.run(
-                words, input=tokens[host.name], capture_output=True, text=True, env=ENVIRONMENT, timeout=60
-            )
+            words = ["join", others[0].address, "--node", host.name, "--listen", host.address]
+            replay = commands.run(again, *words, given=tokens[host.name])
             assert replay.returncode == 4 and "was used already" in replay.stderr, "the token is worth nothing any more"
 
 
@@ -156,9 +145,7 @@ class Joining:
 
     def _ask(self, host: Host) -> Child:
         where = ("join", self.via[host].address, "--node", host.name, "--listen", host.address)
-        child = Child(
-            host.name, [*COMMAND, "-C", str(host.directory), *where], self.log(host), env=ENVIRONMENT, pipes=True
-        )
+        child = Child(host.name, [*program(), "-C", str(host.directory), *where], self.log(host), pipes=True)
         child.tell(self.tokens[host.name].strip())
         return child
 

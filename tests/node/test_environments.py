@@ -16,7 +16,7 @@ from raftcluster import Node, Refusal
 from raftcluster.storage import environment
 from raftcluster.transport import interpreter, mint
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = pytest.mark.usefixtures("real_nodes", "signs_in_child")
 
 RENEW = """
 import raftcluster

@@ -197,7 +197,7 @@ def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
         assert all(action.startswith(UNDECIDED[on_unavailable]) for action in told), told
         assert not any(known(survivor, f"early{number}x") for number in range(3))
         with pytest.raises(RaftclusterError):
-            survivor.client.config.set("a/key", 1)
+            survivor.client.config.set("a/key", 1, deadline=1.0)
 
         gone.start()
         load.add(gone)

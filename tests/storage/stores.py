@@ -19,6 +19,7 @@ from raftcluster import limits
 from raftcluster.storage import log, tables
 from raftcluster.storage.ports import Log, TableStore
 from raftcluster.storage.runs import DEFAULT, RunBounds
+from tests.storage.models import TINY
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
@@ -119,8 +120,6 @@ class MemoryBench:
         yield from (store for store in (self.disk.log, self.disk.store) if store is not None)
 
 
-TINY = RunBounds(burst_keys=1, burst_share=0, run_keys=5, runs=2, slice_keys=3)
-"""Every unit is a burst, and some generation of runs is always being swept."""
 LOGS = ("files", "segments", "memory")
 SMALL_SEGMENTS = {"FIRST_SEGMENT_BYTES": 1_024, "SEGMENT_BYTES": 4_096}
 """Nearly every frame begins a segment."""

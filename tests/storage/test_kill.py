@@ -13,8 +13,7 @@ import pytest
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.runs import DEFAULT, RunBounds
 from raftcluster.storage.tables import LmdbTableStore
-from tests.storage.models import LogModel, Tables, change, content, log_history, table_history
-from tests.storage.stores import TINY
+from tests.storage.models import TINY, LogModel, Tables, change, content, log_history, table_history
 from tests.storage.writer import OUTSTANDING
 from tests.support import checkout
 from tests.support.helpers import SEED

@@ -13,8 +13,7 @@ from pathlib import Path
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.runs import DEFAULT, RunBounds
 from raftcluster.storage.tables import LmdbTableStore
-from tests.storage.models import log_history, table_history
-from tests.storage.stores import TINY
+from tests.storage.models import TINY, log_history, table_history
 
 OUTSTANDING = 40  # submitted and not yet durable, at most
 

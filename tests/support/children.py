@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
+from typing import IO, Protocol
 
 import psutil
 
@@ -36,19 +36,25 @@ class Child:
         self.name = name
         self.log = log
         with log.open("ab") as output:
-            self.process: subprocess.Popen[str] = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", "--", *arguments],
-                stdin=subprocess.PIPE if pipes else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if pipes else output,
-                stderr=output,
-                text=True,
-                env=env,
-            )
-        self.counters = psutil.Process(self.process.pid)
+            self.process = self._start(arguments, output, env, pipes)
         self._lines: queue.Queue[str | None] = queue.Queue()  # None: there will be no more
         self._reader = threading.Thread(target=self._read, daemon=True, name=f"output of {name}")
         if pipes:
             self._reader.start()
+
+    def _start(
+        self, arguments: Sequence[str], output: IO[bytes], env: Mapping[str, str] | None, pipes: bool
+    ) -> subprocess.Popen[str]:
+        process = subprocess.Popen(
+            ["setpriv", "--pdeathsig", "KILL", "--", *arguments],
+            stdin=subprocess.PIPE if pipes else subprocess.DEVNULL,
+            stdout=subprocess.PIPE if pipes else output,
+            stderr=output,
+            text=True,
+            env=env,
+        )
+        self.counters = psutil.Process(process.pid)
+        return process
 
     def _read(self) -> None:
         assert self.process.stdout is not None

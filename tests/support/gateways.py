@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,7 +10,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.server.worker import Worker
 from tests.support.checkout import ROOT
 from tests.support.children import Child
-from tests.support.served import Served
+from tests.support.served import Served, program
 
 KEY = b"of the product, 32 bytes or more"
 SECONDS = 60.0
@@ -48,7 +47,7 @@ class Gateway(Served):
 
 def example(name: str, *arguments: str) -> list[str]:
     """The command line that runs an example."""
-    return [sys.executable, str(ROOT / "examples" / f"{name}.py"), *arguments]
+    return [*program(ROOT / "examples" / f"{name}.py"), *arguments]
 
 
 def started(name: str, folder: Path, *arguments: str) -> Child:

@@ -18,6 +18,9 @@ T = TypeVar("T")
 SEED = int(os.environ.get("SEED", "1"))
 """Of tests that draw their input: the same commit gives the same result, and `SEED=2 ./run test` tries another input."""
 
+PATIENCE_SECONDS = 30.0
+"""The deadline of calls that name none, in tests of real nodes."""
+
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = range(16_384 + _WORKER, 32_768, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
 """This process's share. A port looks free until its server has started, so workers must not draw from the same ones."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -12,12 +12,14 @@ from typing import Any
 import pytest
 
 from raftcluster import limits
-from raftcluster.consensus.runtime import Runtime
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership import decisions, reconciler
 from raftcluster.membership import destruction as destruction_decisions
 from raftcluster.membership.api import Members
 from raftcluster.membership.reconciler import Reconciler
+from raftcluster.transport.certificates import Minted, issue
+from raftcluster.transport.mint import mint
+from tests.support.helpers import PATIENCE_SECONDS
 
 
 @pytest.fixture(scope="module")
@@ -37,10 +39,9 @@ def enough_disk_space() -> Iterator[None]:
         yield
 
 
-PATIENCE_SECONDS = 30.0
 USUAL_SECONDS = limits.CALL_SECONDS
-PROMPT = ("raftcluster.server.policy.", "raftcluster.server.service", "raftcluster.consensus.runtime")
-"""Whoever is told in time here, is told so with the product's deadline: Postfix, and who asks a tick thread something."""
+PROMPT = ("raftcluster.server.policy.", "raftcluster.server.service")
+"""Postfix is answered within the product's deadline, unless a test names another."""
 
 
 def with_the_usual_deadline() -> set[Callable[..., Any]]:
@@ -50,7 +51,7 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
     modules = [m for name, m in sys.modules.items() if name.startswith("raftcluster.") and not name.startswith(PROMPT)]
     kinds = [kind for module in modules for _, kind in inspect.getmembers(module, inspect.isclass)]
     calls = {call for kind in kinds for _, call in inspect.getmembers(kind, inspect.isfunction)}
-    return {Runtime.propose} | {  # Invitations, removals and rotations have its deadline.
+    return {
         call
         for call in calls
         if call.__module__.startswith("raftcluster.")
@@ -73,8 +74,34 @@ def waits_long() -> Iterator[None]:
         yield
 
 
+MINTERS = ("raftcluster.membership.creation.mint", "raftcluster.membership.reconciler.mint")
+
+
 @pytest.fixture(scope="module")
-def real_nodes(looks_often: None, enough_disk_space: None, waits_long: None) -> None:
+def signs_in_process() -> Iterator[None]:
+    """Nodes of this process sign certificates themselves: the child that otherwise does is half the cost of a new cluster. Nodes in
+    processes of their own start it, and so do those of a test with `signs_in_child`."""
+
+    def sign(
+        cluster_id: str, generation: int, requests: Mapping[str, bytes], manifest: bytes = b"", **_: bool
+    ) -> Minted:
+        return issue(cluster_id, generation, requests, manifest)
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in MINTERS:
+            patch.setattr(name, sign)
+        yield
+
+
+@pytest.fixture
+def signs_in_child(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have certificates signed as in the product."""
+    for name in MINTERS:
+        monkeypatch.setattr(name, mint)
+
+
+@pytest.fixture(scope="module")
+def real_nodes(looks_often: None, enough_disk_space: None, waits_long: None, signs_in_process: None) -> None:
     """Make the nodes of this process independent of the speed and the free space of the host."""
 
 

@@ -22,7 +22,8 @@ from raftcluster.server.client import Client
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.clusters import joined
-from tests.support.helpers import eventually, free_ports
+from tests.support.fork_server import ForkedChild
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 T = TypeVar("T")
 
@@ -33,6 +34,23 @@ PREPARED = (
     "print('ready', flush=True); sys.stdin.readline(); cli.main(prog_name='raftcluster')"
 )
 """What a process runs whose start shall not be measured: the command, once it is told to go on."""
+
+
+def program(script: Path | None = None) -> list[str]:
+    """The first four words of a command line that runs `script`, or `raftcluster`.
+
+    Calls without a deadline wait as long there as in this process: see `real_nodes.waits_long`.
+    """
+    run = f"run_path({str(script)!r}" if script else "run_module('raftcluster.cli'"
+    prelude = f"import runpy; from raftcluster import limits; limits.CALL_SECONDS = {limits.CALL_SECONDS}"
+    return [sys.executable, "-P", "-c", f"{prelude}; runpy.{run}, run_name='__main__')"]
+
+
+def started(name: str, words: list[str], log: Path, **variables: str) -> Child:
+    """Start a command line. If it is plain `raftcluster` in a test of real nodes, it is forked, which is much cheaper."""
+    if words[:4] == program() and limits.CALL_SECONDS == PATIENCE_SECONDS and "PYTHONPATH" not in variables:
+        return ForkedChild(name, ["tests.support.patient_command", *words[4:]], log, env={**os.environ, **variables})
+    return Child(name, words, log, env={**os.environ, "PYTHONPATH": str(ROOT), **variables})
 
 
 class Served:
@@ -62,19 +80,8 @@ class Served:
 
     def command(self) -> list[str]:
         """What is launched."""
-        return [
-            sys.executable,
-            "-P",
-            "-m",
-            "raftcluster.cli",
-            "-C",
-            str(self.directory),
-            "serve",
-            "--policy",
-            self.policy,
-            "--deadline",
-            f"{self.deadline:g}s",
-        ]
+        options = ["--policy", self.policy, "--deadline", f"{self.deadline:g}s"]
+        return [*program(), "-C", str(self.directory), "serve", *options]
 
     def prepare(self) -> None:
         """Start its program, which imports everything and then waits for `launch`; returns when it waits."""
@@ -89,7 +96,8 @@ class Served:
             self._child.tell("go")
             return
         log = self.directory.with_suffix(".log")
-        self._child = Child(self.name, self.command(), log, env={**os.environ, "PYTHONPATH": str(self.code)})
+        other_version = {} if self.code == ROOT else {"PYTHONPATH": str(self.code)}
+        self._child = started(self.name, self.command(), log, **other_version)
 
     def start(self) -> None:
         """Launch it; returns when it has its policy server, which waits for a leader, but not for long."""

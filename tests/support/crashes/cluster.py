@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,11 +16,11 @@ from typing import Any
 import raftcluster
 from raftcluster import failpoints
 from raftcluster.errors import RaftclusterError
-from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.crashes import writer
 from tests.support.crashes.account import Account
 from tests.support.crashes.writer import TRIPLETS
+from tests.support.fork_server import ForkedChild
 from tests.support.helpers import eventually, free_ports
 
 ANSWER_SECONDS = 60.0
@@ -141,11 +140,9 @@ class Cluster:
         """Start its process, with a failpoint in its environment; it will say "open" """
         history = self._directory / f"node{number}.votes"
         options = {**self.options, **({"history": str(history)} if self._histories else {})}
-        command = [sys.executable, "-m", writer.__name__, str(self.path(number)), json.dumps(options)]
-        env = {**os.environ, "PYTHONPATH": str(ROOT)}
-        if failpoint is not None:
-            env[failpoints.VARIABLE] = failpoint
-        child = self.nodes[number] = Child(f"node{number}", command, self.log(number), pipes=True, env=env)
+        words = [writer.__name__, str(self.path(number)), json.dumps(options)]
+        env = {**os.environ, **({failpoints.VARIABLE: failpoint} if failpoint else {})}
+        child = self.nodes[number] = ForkedChild(f"node{number}", words, self.log(number), pipes=True, env=env)
         return child
 
     def start(self, numbers: Iterable[int]) -> None:

@@ -1,4 +1,4 @@
-"""`python -m tests.support.crashes.writer DIRECTORY OPTIONS`: a node and its callers, driven by JSON lines; it expects to be killed.
+"""A process with the arguments DIRECTORY OPTIONS: a node and its callers, driven by JSON lines; it expects to be killed.
 
 A line that is a number says that the cluster has acknowledged this check; every other line answers a command, with
 {"answer": ...} or with what the library says when it refuses, {"error": code, "text": ...}. The first one is "open".
@@ -246,7 +246,8 @@ def main() -> None:
     options = json.loads(sys.argv[2])
     for name, value in options.get("limits", {}).items():
         setattr(limits, name, value)
-    Runtime.propose.__kwdefaults__["deadline"] = DEADLINE_SECONDS  # A rotation or a removal outlasts a slow election.
+    for call in (Runtime.call, Runtime.propose):  # They outlast a stall of the host and a slow election.
+        call.__kwdefaults__["deadline"] = DEADLINE_SECONDS
     if "history" in options:
         note_votes(Path(options["history"]))
     bounds, timing = Bounds(**options.get("bounds", {})), Timing(**options.get("timing", {}))
@@ -259,7 +260,3 @@ def main() -> None:
                 say({"answer": driver.carry_out(json.loads(line))})
             except RaftclusterError as error:
                 say({"error": error.code, "text": str(error)})
-
-
-if __name__ == "__main__":
-    main()

@@ -1,0 +1,16 @@
+"""`raftcluster` for the fork server, with the deadlines of `real_nodes.waits_long`. Importing it changes them for the process."""
+
+from __future__ import annotations
+
+from importlib import import_module
+
+from raftcluster import limits
+from tests.support.helpers import PATIENCE_SECONDS
+
+limits.CALL_SECONDS = PATIENCE_SECONDS  # before the functions that have it as a default are defined
+import_module("raftcluster.server.service")
+_command = import_module("raftcluster.cli.main").main
+
+
+def main() -> None:
+    _command(prog_name="raftcluster")
