@@ -122,6 +122,7 @@ class Runtime(FieldsInC["Runtime"]):
         self._links = links
         self._pid = os.getpid()
         self._posts: deque[Callable[[], None]] = deque()
+        self._callers: set[_Box] = set()
         self._requests: deque[_Request] = deque()
         self._wheel: dict[int, list[Calls]] = {}
         """Deadline in steps of `WHEEL_SECONDS`, rounded up -> calls. Tick thread only."""
@@ -191,15 +192,18 @@ class Runtime(FieldsInC["Runtime"]):
 
     def call(self, work: Callable[[Replica], T], *, deadline: float = limits.CALL_SECONDS) -> T:
         """Run `work(replica)` on the tick thread between two steps, and return its result or raise its error."""
-        self._check()
-        if self.is_tick_thread():
-            return work(self.replica)
         box: _Box = SimpleQueue()
-        self.post(lambda: _run_into(box, lambda: work(self.replica)))
+        self._callers.add(box)  # before the check, so that either that or `_end` tells of the end
         try:
+            self._check()
+            if self.is_tick_thread():
+                return work(self.replica)
+            self.post(lambda: _run_into(box, lambda: work(self.replica)))
             value, error = box.get(timeout=deadline)
         except Empty:
             raise self._timed_out("the node did not answer in time") from None
+        finally:
+            self._callers.discard(box)
         if error is not None:
             raise error
         return value  # type: ignore[no-any-return]
@@ -308,6 +312,8 @@ class Runtime(FieldsInC["Runtime"]):
             post = self._posts.popleft()
             if error is None:
                 post()
+        for box in self._callers.copy():
+            box.put((None, error or self._closed_error()))
         self._links.close()
 
     def _closed_error(self) -> Unavailable:

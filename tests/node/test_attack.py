@@ -158,6 +158,16 @@ def test_a_stopped_node_keeps_nothing_of_those_it_tells(node: Node) -> None:
     assert depth < 10
 
 
+def test_a_call_that_waits_when_the_node_stops_gets_the_reason_at_once(node: Node) -> None:
+    def fail_before_it() -> None:
+        eventually(lambda: node._runtime._posts)
+        fail()
+
+    node._runtime.post(fail_before_it)
+    with pytest.raises(StorageFailed, match="stopped for good"):
+        node._runtime.call(lambda _: None, deadline=86_400)
+
+
 def test_a_call_that_races_with_close_raises_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.close()
     monkeypatch.setattr(node._runtime, "_check", lambda: None)  # it was still running a moment ago
