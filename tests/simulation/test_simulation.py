@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.profiles import PROFILES
-from tests.simulation.simulation import simulate
+from tests.simulation.simulation import LIGHT, simulate
 from tests.support import checkout
 
 SEEDS = range(5_000, 5_002)
@@ -22,6 +22,13 @@ def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
         outcome = simulate(profile, seed)
         assert outcome.violations == [], f"python -m tests.simulation --profile {profile} --seed {seed} --story"
         assert outcome.counts["acknowledged"] > 0, f"{profile}/{seed} did nothing"
+
+
+@pytest.mark.parametrize("profile", [*PROFILES, *LIGHT])
+def test_the_first_seeds_of_the_long_run_keep_every_promise(profile: str) -> None:
+    """`./run simulate --ci` has the others."""
+    for seed in range(10):
+        assert simulate(profile, seed).violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
 
 
 @pytest.mark.parametrize("profile", ["membership_snapshot", "adversarial"])
