@@ -18,12 +18,12 @@ from raftcluster.codec import Value, unpack
 from raftcluster.consensus.replica import Replica
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.storage.ports import Entry, Record
-from tests.simulation.greylisting import Greylisting
-from tests.simulation.leasing import Leasing
-from tests.simulation.listing import Listing
-from tests.simulation.notifying import Notifying
 from tests.simulation.reference import Reference, digest, membership_change
-from tests.simulation.releasing import Releasing
+from tests.simulation.services.greylisting import Greylisting
+from tests.simulation.services.leasing import Leasing
+from tests.simulation.services.listing import Listing
+from tests.simulation.services.notifying import Notifying
+from tests.simulation.services.releasing import Releasing
 from tests.simulation.timekeeping import Note, Timekeeping
 from tests.simulation.world import World
 from tests.support.memory_storage import MemoryDisk

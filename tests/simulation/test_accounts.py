@@ -11,10 +11,10 @@ from raftcluster.machines.leases.machine import LeaseMachine
 from raftcluster.machines.notifications.machine import Notification, NotificationPage, NotificationsMachine
 from raftcluster.machines.quarantine import machine as quarantine
 from raftcluster.machines.quarantine.machine import HeldMessage, Release, check_claimable
-from tests.simulation.leasing import Leasing
-from tests.simulation.listing import Listing
-from tests.simulation.notifying import Notifying
-from tests.simulation.releasing import Releasing
+from tests.simulation.services.leasing import Leasing
+from tests.simulation.services.listing import Listing
+from tests.simulation.services.notifying import Notifying
+from tests.simulation.services.releasing import Releasing
 from tests.simulation.simulation import simulate
 from tests.simulation.timekeeping import Course
 

@@ -8,8 +8,8 @@ import pytest
 
 from raftcluster.consensus.queries import Queries
 from raftcluster.machines.greylist.check import RESULT, command
-from tests.simulation.greylisting import Greylisting
 from tests.simulation.profiles import options_of
+from tests.simulation.services.greylisting import Greylisting
 from tests.simulation.simulation import Simulation
 
 KEY = bytes(16)

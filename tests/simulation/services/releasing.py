@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftcluster.codec import Value
-from tests.simulation.leasing import Leasing, Place
+from tests.simulation.services.leasing import Leasing, Place
 
 CLAIMED: Final = [1, "quarantine-claimed"]
 DELIVERED: Final = [1, "quarantine-delivered"]
