@@ -1,1 +1,1 @@
-"""Clients and checks of the built-in state machines in a simulation."""
+"""Invariants of the built-in state machines in a simulation."""
