@@ -121,11 +121,15 @@ class ConfigReconciler:
     def _run(self) -> None:
         failures = 0
         while not self._closed.is_set():
-            self._wake.wait(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else None)
+            self._wait(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else None)
             self._wake.clear()
             if self._closed.is_set():
                 return
             failures = 0 if self._reconcile() else failures + 1
+
+    def _wait(self, seconds: float | None) -> None:
+        """Wait for a change, at most `seconds`."""
+        self._wake.wait(seconds)
 
     def _reconcile(self) -> bool:
         """Update and report; True when everything is applied and reported."""
