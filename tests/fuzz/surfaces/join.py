@@ -27,6 +27,7 @@ from raftcluster.membership.joining.join_protocol import (
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.manifests import ManifestLink
+from raftcluster.membership.node_record import own_fields
 from raftcluster.membership.recovery_statement import RecoveryStatement
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import certificates
@@ -259,7 +260,7 @@ def _bundle(source: Source) -> None:
     shutil.copytree(_EMPTY, _USED)
     with DataDirectory.open(_USED) as directory:
         keystore = Keystore(directory, "c1", NODE)
-        node = join.node_facts("mx2.example.org", ("192.0.2.2", 9777), "mta/1", None)
+        node = own_fields("mx2.example.org", ("192.0.2.2", 9777), "mta/1", None)
         try:
             taken = receive_bundle(cast("Stream", _Talk(answers)), lambda text: None)
             joined = join.store_member(
