@@ -43,7 +43,8 @@ class _Process:
     """The part of `subprocess.Popen` that tests use."""
 
     def __init__(self, words: Sequence[str], log: IO[bytes], env: dict[str, str], pipes: bool) -> None:
-        self.stdin = self.stdout = self.returncode = None
+        self.stdin = self.stdout = None
+        self.returncode: int | None = None
         reports, their_reports = os.pipe()
         if pipes:
             (their_input, our_input), (our_output, their_output) = os.pipe(), os.pipe()
@@ -89,7 +90,7 @@ def _server(module: str) -> socket.socket:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         process = subprocess.Popen(
-            [sys.executable, "-m", __name__, module], cwd=ROOT, stdin=theirs, stdout=subprocess.DEVNULL
+            [sys.executable, "-m", __name__, module], cwd=ROOT, stdin=theirs.fileno(), stdout=subprocess.DEVNULL
         )
     atexit.register(process.wait)
     atexit.register(ours.close)
@@ -129,7 +130,8 @@ def _run(main: Callable[[], None], words: list[str], env: dict[str, str]) -> NoR
     if failpoint := env.get(failpoints.VARIABLE):
         name, _, count = failpoint.partition(":")
         failpoints.arm(name, int(count or 1))
-    sys.exit(main())
+    main()
+    sys.exit()
 
 
 def _serve(module: str) -> None:
