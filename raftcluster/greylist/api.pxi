@@ -34,7 +34,7 @@ cdef Check begin_check(greylist, tuple mail, deadline, double now):
     if check.recipient.startswith(CHECK.scope["ROLES"]):
         return None
     lists = greylist.lists
-    if lists.may_have_entries:
+    if lists.speak:
         if lists.due:
             return None
         index = lists._contents.lookup

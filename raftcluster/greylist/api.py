@@ -262,7 +262,7 @@ class Greylist:
             name = mail.client_name
             if request.recipient.startswith(ROLES) or (name and name.lower().endswith(PROVIDER_NAMES)):
                 request.renew(self._decider.fresh_settings())
-            elif not (self.lists.may_have_entries or mail.authenticated or mail.spf_pass or known.is_selective):
+            elif not (self.lists.speak or mail.authenticated or mail.spf_pass or known.is_selective):
                 return request
             reason = self._exemption(request, mail)
         except (TypeError, AttributeError):

@@ -21,7 +21,7 @@ from raftcluster.server.worker import WorkerGreylist
         (Config, api.RemoteConfig, "register aregister load aload apply", "close"),
         (LocalConfig, api.RemoteLocal, "guard", "values"),
         (Greylist, WorkerGreylist, "", "close known_settings"),
-        (GreylistLists, api.RemoteLists, "", "due refresh rule ruling speak"),
+        (GreylistLists, api.RemoteLists, "", "due refresh rule ruling"),
         (Records, api.RemoteRecords, "", ""),
         (Notifications, api.RemoteNotifications, "", "close"),
         (Quarantine, api.RemoteQuarantine, "attach", "close"),

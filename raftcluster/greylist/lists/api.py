@@ -67,7 +67,7 @@ class GreylistLists:
         self._contents = _Contents(-1, [], {}, ListIndex((), 0))
         self._applied, self._indexed = object(), object()
         """A token for the last change that was applied, and the token of the last one that is indexed."""
-        self.may_have_entries = True
+        self.speak = True
         """False if there is certainly no entry, so that `rule` need not be called."""
         self._retry = 0.0
         """When to read again after a failure (`time.monotonic`)."""
@@ -283,11 +283,6 @@ class GreylistLists:
         return index.rule((client, name, sender, recipient), opted_in_only)
 
     @property
-    def speak(self) -> bool:
-        """The former name of `may_have_entries`."""
-        return self.may_have_entries
-
-    @property
     def due(self) -> bool:
         """True if `refresh` has something to do."""
         if self._indexed is not self._applied:
@@ -306,9 +301,9 @@ class GreylistLists:
             index, self._indexed = self._contents.lookup, applied
             left = None if index.expires is None else min((index.expires - now) / 1000, CLOCK_SECONDS)
             self._look = None if left is None else time.monotonic() + left
-            self.may_have_entries = not index.empty
+            self.speak = not index.empty
             if applied is not self._applied:  # Checked last, so that a change between the two lines is not lost.
-                self.may_have_entries = True
+                self.speak = True
 
     def _read(self, deadline: float = limits.CALL_SECONDS, consistency: Consistency = "local") -> tuple[_Contents, int]:
         """The lists, indexed anew if they have changed, and the cluster time. Only files that have changed are read."""
@@ -357,7 +352,7 @@ class GreylistLists:
 
     def _on_apply(self, index: int) -> None:
         self._applied = object()
-        self.may_have_entries = True
+        self.speak = True
 
 
 def _item(entry: Mapping[str, Value]) -> list[Value]:
