@@ -183,7 +183,7 @@ class Greylist:
         loop, answers = asyncio.get_running_loop(), self._answers
         if answers is None or answers.loop is not loop:
             answers = self._answers = Answers(loop)
-        future = loop.create_future()
+        future: asyncio.Future[_Answer | tuple[()]] = loop.create_future()
         if self._may_read(mail):
             await asyncio.to_thread(self._submit_afresh, partial(answers.put, future), mail, deadline)
         else:
