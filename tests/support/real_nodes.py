@@ -6,11 +6,11 @@ import inspect
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from importlib import import_module
 from typing import Any
 
 import pytest
 
+import raftcluster
 from raftcluster import limits
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership import decisions, reconciler
@@ -46,8 +46,8 @@ PROMPT = ("raftcluster.server.policy.", "raftcluster.server.service")
 
 def with_the_usual_deadline() -> set[Callable[..., Any]]:
     """The calls of the API that wait for `CALL_SECONDS` when their caller names no deadline."""
-    for room in ("raftcluster.node.node", "raftcluster.server.worker"):
-        import_module(room)  # with all that they use
+    for name in raftcluster.__all__:
+        getattr(raftcluster, name)  # A module that is first imported under the patch would keep its deadline for good.
     modules = [m for name, m in sys.modules.items() if name.startswith("raftcluster.") and not name.startswith(PROMPT)]
     kinds = [kind for module in modules for _, kind in inspect.getmembers(module, inspect.isclass)]
     calls = {call for kind in kinds for _, call in inspect.getmembers(kind, inspect.isfunction)}
