@@ -168,6 +168,9 @@ class TableStore(Protocol):
     def refresh(self) -> None:
         """Make the newest durable unit visible to reads."""
 
+    def renew(self) -> None:
+        """Free the space that reads keep from being reused; they see the same rows as before. Cheap enough for every tick."""
+
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Write `unit` durably, then call `done(True)`; `done(False)` when the tables have reached its index already. The changes must
         not be modified any more."""

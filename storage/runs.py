@@ -353,8 +353,13 @@ def sweep(
         rows_from(transaction, handles[run], start or b"\0", behind=start is not None) for run in generation.runs
     ]
     lengths = [transaction.stat(handles[run])["entries"] for run in generation.runs]
-    found = next(merged(sources, _shares(keys, lengths), plain=False), None)
-    if found is None:
+    found: list[tuple[bytes, bytes | None]] = []
+    # Scattered keys fill the slice with one page. Runs that were written in key order give a page each.
+    for page in merged(sources, _shares(keys, lengths), plain=False):
+        found += page
+        if len(found) + len(page) > keys:
+            break
+    if not found:
         return None, 0
     put_rows(transaction, handles[table], found)
     return replace(generation, full=True, position=found[-1][0]), len(found)

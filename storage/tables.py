@@ -150,6 +150,8 @@ class LmdbTableStore:
         self._closed = False
         self._installed = False
         """A snapshot has been installed since the environment was opened."""
+        self._swept = False
+        """A slice has been swept since the last `renew`."""
         self._opened = 1
         """The number of times that the environment was opened; a view of an earlier time is void."""
         self._guard = threading.Lock()  # held while a snapshot reads, so that the environment is not closed under it
@@ -217,6 +219,14 @@ class LmdbTableStore:
         if self._installed:
             self._reopen()
         self._view = self._begin()
+
+    def renew(self) -> None:
+        if self._swept:
+            self._swept = False
+            view = self._begin()
+            if view.reached == self._view.reached:  # Otherwise a `refresh` is about to come.
+                view, self._view = self._view, view
+            view.abort()
 
     def _reopen(self) -> None:
         """Open the environment again, to release memory; while another thread uses it, the next `refresh` tries again."""
@@ -425,6 +435,7 @@ class LmdbTableStore:
                 self._state = _State(state.handles, generations, row, state.filters)
         except StorageFull:
             return 0
+        self._swept = True
         return max(1, moved)
 
     def _install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> bool:

@@ -330,6 +330,7 @@ class Replica:
 
     def _checkpoint(self) -> None:
         """Begin a checkpoint when it is due."""
+        self.store.renew()  # An idle node has no checkpoints, and its file would grow with every sweep.
         due = self.ports.now() - self._checkpoint_at >= self.timing.checkpoint
         if due or self.applier.overlay.keys >= self.bounds.checkpoint_keys:
             self.checkpoint_now()

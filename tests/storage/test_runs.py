@@ -331,6 +331,42 @@ def test_an_idle_store_sweeps_its_runs(written: Written, monkeypatch: pytest.Mon
     written.check()
 
 
+def test_a_slice_is_full_also_when_the_runs_were_written_in_key_order(tmp_path: Path) -> None:
+    with lmdb.open(str(tmp_path), max_dbs=17, sync=False) as env, env.begin(write=True) as transaction:
+        names = tuple(f"a.one@{number}" for number in range(16))
+        handles = {name: env.open_db(name.encode(), txn=transaction) for name in ("a.one", *names)}
+        for number, name in enumerate(names):
+            runs.put_rows(transaction, handles[name], [(bytes([number, key]), b"+") for key in range(100)])
+        left: runs.RunGeneration | None = runs.RunGeneration(1, names)
+        slices = []
+        while left is not None:
+            left, moved = runs.sweep(transaction, handles, "a.one", left, 256)
+            slices.append(moved)
+        assert sum(slices) == transaction.stat(handles["a.one"])["entries"] == 1600
+        assert all(200 < each < 300 for each in slices[:-2]), slices
+
+
+def test_sweeps_reuse_pages_when_the_view_is_renewed(written: Written, tmp_path: Path) -> None:
+    for _ in range(3):
+        written.burst(150)
+    before, slices = (tmp_path / "data.mdb").stat().st_size, 0
+    while written.store._sweep(2, only_due=False):
+        written.store.renew()
+        slices += 1
+    assert slices > 100 and (tmp_path / "data.mdb").stat().st_size - before < slices * 4096
+    written.check()
+
+
+def test_a_renewed_view_shows_no_newer_unit(written: Written) -> None:
+    written.burst(150)
+    before = sorted(written.rows.items())
+    written.burst(150, wait=False)
+    eventually(lambda: written.store._state.generations and sum(written.lengths()) > 300, what="the unit")
+    assert written.store._sweep(8, only_due=False)
+    written.store.renew()
+    assert written.store.scan("a.one", limit=10**6) == before
+
+
 def test_runs_are_swept_while_a_few_changes_keep_coming(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     """A few changes are no burst, although they go into the run."""
     monkeypatch.setattr(tables, "QUIET_SECONDS", 0.2)

@@ -299,6 +299,9 @@ class MemoryTables(_Health):
             self._anchor = (unit.index, unit.anchor)
         self._unseen.clear()
 
+    def renew(self) -> None:
+        """Reads hold no space here."""
+
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Queue `unit`."""
         self._queue(unit, done)

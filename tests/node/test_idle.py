@@ -1,0 +1,27 @@
+"""A node without mail."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftcluster.storage import runs, tables
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def test_an_idle_node_frees_the_pages_of_its_sweeps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(runs.RunBounds, "is_burst", lambda *_: True)
+    with Cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes.values()
+        node.config.set("a/b", 1, deadline=SECONDS)
+        store = node._store
+        eventually(lambda: (store.anchor() or (0,))[0] == node.status()["last_index"], SECONDS, "the last checkpoint")
+        assert store._view.buffered
+        monkeypatch.setattr(tables, "QUIET_SECONDS", 0.0)
+        monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+        eventually(lambda: not store._view.buffered, SECONDS, "a view of the swept tables")
