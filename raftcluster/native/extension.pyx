@@ -23,6 +23,14 @@ cdef extern from "Python.h":
     uint8_t* PyUnicode_1BYTE_DATA(object)
 
 cdef extern from *:
+    """
+    #if PY_VERSION_HEX >= 0x030E0000
+    #define reset_hash(made) (((PyTupleObject*)(made))->ob_hash = -1)
+    #else
+    #define reset_hash(made) ((void)0)
+    #endif
+    """
+    void reset_hash(object)
     const int64_t SOURCES_CHECKSUM
     void prefetch "__builtin_prefetch"(const void*)
 
@@ -85,6 +93,7 @@ cdef new_named_tuple(type kind, tuple fields):
     """`kind(*fields)` with all fields."""
     cdef Py_ssize_t at
     made = PyType_GenericAlloc(kind, len(fields))
+    reset_hash(made)  # From Python 3.14 on a tuple keeps its hash, and zeroed memory would read as the hash 0.
     for at in range(len(fields)):
         field = fields[at]
         Py_INCREF(field)

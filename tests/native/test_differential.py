@@ -39,6 +39,12 @@ def test_version_says_which_one_runs(extension, state):
         assert state in command.stdout.read()
 
 
+def test_a_named_tuple_of_the_extension_has_the_hash_of_its_fields():
+    code = "from raftcluster.server.protocol import request; print(hash(request([1, 'a', 2, None])) == hash((1, 'a', 2, None)))"
+    with start("on", "-c", code) as command:
+        assert command.stdout.read() == "True\n"
+
+
 def test_an_outdated_build_is_not_used(tmp_path):
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
