@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 from typing import Any
 
 import click
@@ -46,8 +45,6 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     sqlgrey an SQLite file or an SQL dump; for rspamd dump.rdb or redis://HOST:PORT/DB; for csv a file with the columns
     client, sender, recipient. Manual: docs/moving-in.md.
     """
-    gc.disable()  # All records are kept until the end, and each collection would walk through them.
-    click.get_current_context().call_on_close(gc.enable)
     client = control()
     restriction = client.status().get("postfix_line")
     found = raftcluster.move_in(
@@ -67,7 +64,7 @@ def _show(found: dict[str, Any]) -> None:
         output.table(titles, [list(each.values()) for each in found["settings"]])
     skipped = [f"{each['what']}: {each['why']}" for each in found["skipped"][:_SKIPPED_SHOWN]]
     if more := len(found["skipped"]) - len(skipped):
-        skipped.append(f"and {more} more; --json shows all")
+        skipped.append(f"and {more} more; --json shows them")
     _section("Not taken:", skipped)
     _section("Note:", found["notes"])
     if found["main_cf"]:  # They are not indented, which in main.cf would continue the line above.

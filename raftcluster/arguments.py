@@ -81,7 +81,7 @@ def to_text(content: bytes) -> str:
 
     UTF-8, UTF-16 and UTF-32 are recognised. A line that is none of them is read as Windows-1252, which includes Latin-1.
     """
-    if wide := _wide_encoding(content):
+    if wide := wide_encoding(content):
         content = content.decode(wide, "replace").encode()
     content = re.sub(rb"\r\r\n|\r\n?", b"\n", content.replace(codecs.BOM_UTF8, b""))
     content = content.removesuffix(b"\x1a")  # DOS ends a file with it.
@@ -91,7 +91,7 @@ def to_text(content: bytes) -> str:
         return "\n".join(map(_decode_line, content.split(b"\n")))
 
 
-def _wide_encoding(content: bytes) -> str | None:
+def wide_encoding(content: bytes) -> str | None:
     """UTF-32 or UTF-16, if the content begins with their byte order mark, or mostly with ASCII characters in them."""
     for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
         head = content[:256].decode(encoding, "replace")

@@ -122,7 +122,7 @@ MAILLOG_SCAN_BYTES: Final = 4 * MIB  # that are read for a page when most entrie
 MAILLOG_STREAMS: Final = 8  # members that read this node's log at once, each for one of their clients
 MAILLOG_IDLE_SECONDS: Final = 900.0  # between two requests of such a reader, who may be paging through the log
 MAILLOG_RESERVE_BYTES: Final = 64 * MIB  # free disk space below which nothing is logged: the tables need it more
-REPORT_WAITS: Final = 200_000  # deferred mails that a report follows at once, each in more than a kilobyte
+REPORT_WAITS: Final = 150_000  # deferred mails that a report follows at once, each in 650 bytes
 REPORT_CLIENTS: Final = 100_000  # clients that it ranks by their mail that never came back
 REPORT_ORIGINS: Final = 64  # networks and pools in which it looks for a mail's earlier attempts; a botnet has more
 
@@ -160,9 +160,12 @@ POLICY_ATTRIBUTES: Final = 100
 POLICY_UNSENT_BYTES: Final = 65_536  # answers that a client has not read; then its requests wait
 POLICY_CONNECTIONS: Final = 1_000
 POLICY_IDLE_SECONDS: Final = 600.0  # for clients that never end a request; Postfix keeps its connections
-MOVE_IN_TOOL_SECONDS: Final = (
-    300.0  # for a tool that reads another greylister's database: enough for millions of records
-)
+MOVE_IN_BYTES: Final = 1_024 * MIB  # of a source after decompression: five million triplets in the longest format
+MOVE_IN_LINES: Final = 20_000_000  # of a source; each takes microseconds, so more are refused before any is parsed
+MOVE_IN_LINE_BYTES: Final = 17 * MIB  # mysqldump writes up to 16
+MOVE_IN_OPTIONS_BYTES: Final = 1 * MIB  # of a file with another greylister's options, which is read whole
+MOVE_IN_SKIPPED: Final = 10_000  # wrong rows that are named; more are counted
+MOVE_IN_TOOL_SECONDS: Final = 300.0  # for a tool that reads another greylister's database of millions of records
 
 # --- DNS
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import re
 import shutil
 import subprocess
@@ -94,7 +95,7 @@ def test_a_redis_server_gives_the_same_as_its_file(tmp_path: Path, monkeypatch: 
         monkeypatch.setenv("REDISCLI_AUTH", "test")
         script = b"setex rgma 86400 1790000000\nset rgmb 5\nhset other a 1\nsave\n"
         subprocess.run(["redis-cli", "-s", socket], input=script, check=True, capture_output=True)
-        (key, value, expires), lasting = sorted(redis_db.from_file((tmp_path / "dump.rdb").read_bytes()))
+        (key, value, expires), lasting = sorted(redis_db.from_file(io.BytesIO((tmp_path / "dump.rdb").read_bytes())))
         assert (key, value, lasting) == (b"rgma", b"1790000000", (b"rgmb", b"5", None))
         first, second = redis_db.from_server(socket, "rgm*")
         assert (first[:2], second) == ((key, value), lasting) and first[2] == pytest.approx(expires, abs=60)

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
+import io
+import os
 import sqlite3
+import tempfile
+import time
+import tracemalloc
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -12,9 +18,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcluster import Rejected, move_in
+from raftcluster import Rejected, limits, move_in
+from raftcluster.arguments import to_text
 from raftcluster.greylist.api import Greylist
-from raftcluster.greylist.predecessors import berkeley_db, main_cf, postgrey_options, sql_dump
+from raftcluster.greylist.predecessors import berkeley_db, main_cf, postgrey_options, sources, spool, sql_dump
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from tests.support.local_host import LocalHost
@@ -207,6 +214,8 @@ def test_rspamds_whitelists(site: Site) -> None:
             "utf-16"
         ),
         f"192.0.2.7, anna@example.net, box@example.org, 2020-01-01 10:00, {NOW}000, TRUE\r".encode("utf-8-sig"),
+        b"Export from host mx1, today\n\nrecipient;sender;client\nbox@example.org;anna@example.net;192.0.2.7\n",
+        b"ipnet,host,sender,receiver,blocked,passed\n192.0.2.0/24,7,anna@example.net,box@example.org,1,4\n",
     ],
 )
 def test_csv_as_people_save_it(site: Site, content: bytes) -> None:
@@ -220,10 +229,12 @@ def test_wrong_rows_of_csv_are_named(site: Site) -> None:
         "mx.example,a@b,c@d",
         "192.0.2.7,a@b",
         "192.0.2.7,a@b,c@d,noon",
+        "192.0.2.7,e@f,c@d,2020-01-01,2020-01-01",
         "192.0.2.7,e@f,c@d,1,1",
+        "192.0.2.7,e@f,c@d,1970-01-01",
     ]
     found = move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
-    assert [each["what"][-6:] for each in found["skipped"]] == ["line 2", "line 3", "line 4"]
+    assert [each["what"][-6:] for each in found["skipped"]] == ["line 2", "line 3", "line 4", "line 6", "line 7"]
     site.host.now += 1000
     assert (found["waiting"], found["expired"], site.reason("192.0.2.7", "a@b", "c@d")) == (1, 1, "early")
 
@@ -267,7 +278,7 @@ def test_sql_values_are_read_as_sqlite_wrote_them(rows: list[tuple[str, str]]) -
         database.execute("CREATE TABLE t (a text, b text)")
         database.executemany("INSERT INTO t VALUES (?, ?)", rows)
         text = "\n".join(database.iterdump())
-    assert list(sql_dump.rows(text, lambda what, _: pytest.fail(what))) == [("t", {"a": a, "b": b}) for a, b in rows]
+    assert list(sql_dump.rows([text], lambda what, _: pytest.fail(what))) == [("t", {"a": a, "b": b}) for a, b in rows]
 
 
 @settings(max_examples=50)
@@ -275,7 +286,7 @@ def test_sql_values_are_read_as_sqlite_wrote_them(rows: list[tuple[str, str]]) -
 def test_printable_dumps_hold_any_bytes(key: bytes) -> None:
     line = "".join(chr(byte).replace("\\", "\\\\") if 32 <= byte < 127 else f"\\{byte:02x}" for byte in key)
     text = f"format=print\nHEADER=END\n {line}\n 1\nDATA=END\n"
-    assert list(berkeley_db.from_dump(text, lambda what, _: pytest.fail(what))) == [(key, b"1")]
+    assert list(berkeley_db.from_dump(text.splitlines(True), lambda what, _: pytest.fail(what))) == [(key, b"1")]
 
 
 @pytest.mark.parametrize(
@@ -294,3 +305,144 @@ def test_printable_dumps_hold_any_bytes(key: bytes) -> None:
 def test_main_cf_keeps_its_other_restrictions(before: str, after: str) -> None:
     name = "smtpd_recipient_restrictions"
     assert main_cf.changed_lines({name: before, "myhostname": "mx"}, "10023", "NEW") == [f"{name} = {after}"]
+
+
+def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Site) -> None:
+    days = int(NOW / 86_400) + 25_569 - 5
+    rows = [
+        "client;sender;recipient;status;last;score",
+        "192.0.9.7;bot@example.net;b@example.org;grey;;1",
+        f"192.0.2.7;anna@example.net;b@example.org;white;{days},75;1",
+        "192.0.2.7;odd@example.net;b@example.org;purple;;1",
+    ]
+    found = move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
+    assert (found["passed"], found["waiting"], found["expired"]) == (1, 1, 0)
+    assert "purple" in found["skipped"][0]["why"] and "ignored: score" in found["notes"][0]
+    (anna,) = site.greylist.records.show(sender="anna@example.net")["records"]
+    assert time.localtime(anna["last_ms"] / 1000)[:5] == (*time.gmtime(NOW - 5 * DAY)[:3], 18, 0)
+    site.host.now += 1000
+    assert site.reason("192.0.9.7", "bot@example.net", "b@example.org") == "early"
+
+
+def test_postgreys_socket_is_replaced_or_a_note_warns(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    name = "smtpd_recipient_restrictions"
+    monkeypatch.setattr(main_cf, "read_parameters", lambda: {name: "check_policy_service unix:private/postgrey"})
+    config = 'POSTGREY_TYPE="unix"\nPOSTGREY_PORT="10030"\nPOSTGREY_SOCKET="/var/spool/postfix/private/postgrey"'
+    found = site.move("postgrey.txt", config, dry_run=True, restriction="NEW")
+    assert found["main_cf"] == [f"{name} = NEW"] and "Nothing was replaced" not in str(found["notes"])
+    for other in ("", config.replace('"unix"', '"inet"')):
+        found = site.move("postgrey.txt", other, dry_run=True, restriction="NEW")
+        assert "Nothing was replaced in main.cf, which still asks unix:private/postgrey" in str(found["notes"])
+
+
+def test_a_dry_run_does_not_claim_the_whitelists(site: Site) -> None:
+    site.file("whitelist_clients", "partner.example\n")
+    assert "A move copies the whitelists" in str(site.move("postgrey.txt", dry_run=True)["notes"])
+
+
+@pytest.mark.parametrize(("days", "is_taken"), [(365, True), (3, False)])
+def test_rspamds_expire_is_named_and_taken_if_it_is_longer(site: Site, days: int, is_taken: bool) -> None:
+    found = site.move("rspamd.rdb", f"expire = {days}d;")
+    assert {each["setting"]: each["there"] for each in found["settings"]}["life"] == days * DAY
+    assert (site.greylist.settings().life == days * DAY) == is_taken
+
+
+def test_the_data_of_redis_modules_is_passed_over(site: Site) -> None:
+    whole = (RECORDED / "rspamd.rdb").read_bytes()
+    module, fields = b"\x81" + b"moduleid", b"\x01\x09\x03ffff\x04dddddddd\x05\x03abc\x00"
+    added = b"\xf7" + module + b"\x02\x01" + fields + b"\x07\x03key" + module + fields
+    found = site.move("rspamd.rdb", source=site.file("modules.rdb", whole[:9] + added + whole[9:]), dry_run=True)
+    assert (found["skipped"], found["inherited"]) == ([], site.move("rspamd.rdb")["inherited"])
+
+
+@pytest.mark.parametrize("name", CONFIGS)
+def test_the_size_of_blocks_changes_nothing(site: Site, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    whole = site.move(name, dry_run=True)
+    monkeypatch.setattr(sources, "BLOCK_BYTES", 7)
+    monkeypatch.setattr(spool, "_PART_BYTES", 100)
+    monkeypatch.setattr(sql_dump, "_AHEAD", 600)
+    assert site.move(name, dry_run=True) == whole
+
+
+@settings(max_examples=50)
+@given(st.text("aü\r\n"), st.sampled_from(["utf-8", "utf-16"]), st.integers(1, 5))
+def test_blocks_of_text_are_the_whole_text(text: str, encoding: str, size: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sources, "BLOCK_BYTES", size)
+        content = text.encode(encoding)
+        assert "".join(sources.text_lines(io.BytesIO(content), Path("file"))) == to_text(content)
+
+
+@pytest.mark.parametrize(
+    ("predecessor", "head", "row"),
+    [
+        ("csv", b"", b"192.0.2.7,s%dx@example.net,box@example.org\n"),
+        (
+            "postgrey",
+            b"format=print\nHEADER=END\n",
+            b" 192.0.2.0/s%%dx@example.net/box@example.org\n %d,%d\n" % (NOW, NOW),
+        ),
+        ("sqlgrey", b"", b"INSERT INTO from_awl VALUES ('s%%dx','example.net','192.0.2','%d','%d');\n" % (NOW, NOW)),
+        ("rspamd", b"REDIS0009", b"\x00\x17rgm%%020d\x0a%d" % NOW),
+    ],
+    ids=lambda each: each if isinstance(each, str) else "",
+)
+def test_memory_does_not_hold_all_rows(
+    site: Site, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """150 bytes a row are 150 MB for a million."""
+    for module, name in ((sources, "BLOCK_BYTES"), (spool, "_PART_BYTES"), (sql_dump, "_AHEAD")):
+        monkeypatch.setattr(module, name, 512)
+    config = None if predecessor == "csv" else site.file("config", "")
+
+    def peak(rows: int) -> int:
+        file = site.file("many", head + b"".join(row % number for number in range(rows)))
+        tracemalloc.start()
+        try:
+            found = move_in(site.greylist, predecessor, file, config=config, dry_run=True)
+            assert found["passed"] + found["waiting"] + found["inherited"] == rows
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    peak(300)  # Modules are imported, and buffers made.
+    assert peak(1_500) - peak(300) < 1_200 * 100
+
+
+@pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
+def test_too_much_is_refused(site: Site, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, limit in (("BYTES", 2 * limits.MIB), ("LINE_BYTES", limits.MIB), ("LINES", 1_000)):
+        monkeypatch.setattr(limits, f"MOVE_IN_{name}", limit)
+    os.truncate(site.file("sparse", ""), 5 * 2**30)
+    config = None if predecessor == "csv" else site.file("config", "")
+    for source, problem in (
+        (site.folder / "sparse", "more than 2 MiB"),
+        (site.file("bomb.gz", gzip.compress(bytes(limits.MIB)) * 5_000), "more than 2 MiB"),
+        (site.file("lines", "\n" * 2_000), "more than 1,000 lines"),
+        (site.file("line", "x" * 2 * limits.MIB), "line of more than 1 MiB|no file of Redis"),
+        (Path("/dev/zero"), "is a device"),
+    ):
+        with pytest.raises(Rejected, match=problem):
+            move_in(site.greylist, predecessor, source, config=config)
+    assert site.host.proposals == 0
+
+
+def test_a_pipe_is_read_and_wrong_rows_beyond_a_limit_are_counted(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MOVE_IN_SKIPPED", 3)
+    reading, writing = os.pipe()
+    os.write(writing, gzip.compress(b"192.0.2.7,a@b,c@d\n" * 2 + b"wrong\n" * 10))
+    os.close(writing)
+    with os.fdopen(reading):
+        found = move_in(site.greylist, "csv", f"/proc/self/fd/{reading}")
+    assert (found["passed"], len(found["skipped"])) == (1, 3) and "7 more rows" in found["notes"][0]
+
+
+def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(**_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(spool, "_PART_BYTES", 1)
+    monkeypatch.setattr(spool, "TemporaryFile", full)
+    with pytest.raises(Rejected, match="No space") as caught:
+        site.move("postgrey.txt")
+    assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0) and "TMPDIR" in caught.value.remedy

@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from raftcluster.greylist.predecessors.sources import output_of
+from raftcluster.greylist.predecessors.sources import output_of, text_lines
 
 _MAGIC: Final = bytes.fromhex("00053162")  # of a B-tree, in the byte order of its host
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-9a-f]{2})")
@@ -23,7 +23,7 @@ use BerkeleyDB;
 my @environment;
 if (my @logs = glob "log.*") {
     my $flags = DB_CREATE | DB_PRIVATE | DB_RECOVER_FATAL | DB_INIT_TXN | DB_INIT_MPOOL | DB_INIT_LOG;
-    @environment = (-Env => BerkeleyDB::Env->new(-Home => ".", -Cachesize => 64 << 20, -Flags => $flags) || die "$BerkeleyDB::Error\n");
+    @environment = (-Env => BerkeleyDB::Env->new(-Home => ".", -Cachesize => 16 << 20, -Flags => $flags) || die "$BerkeleyDB::Error\n");
 }
 for my $file (@ARGV) {
     my $db = BerkeleyDB::Btree->new(-Filename => $file, -Flags => DB_RDONLY, @environment) or die "$file: $! $BerkeleyDB::Error\n";
@@ -43,8 +43,8 @@ def is_database(path: Path) -> bool:
         return file.read(16)[12:] in (_MAGIC, _MAGIC[::-1])
 
 
-def to_dump(files: list[Path]) -> str:
-    """The dump of databases in one directory, which is only read. Raises `OSError`, `Rejected`."""
+def to_dump(files: list[Path]) -> Iterator[str]:
+    """The lines of the dump of databases in one directory, which is only read. Raises `OSError`, `Rejected`."""
     with TemporaryDirectory(prefix="raftcluster-") as copy:
         for file in files:
             shutil.copyfile(file, Path(copy, file.name))
@@ -59,15 +59,16 @@ def to_dump(files: list[Path]) -> str:
                 os.chown(file, owner.st_uid, owner.st_gid)
         remedy = "this needs libberkeleydb-perl; or name the output of `db_dump`, with -r for a damaged database"
         command = ["perl", "-e", _DUMP, "--", *(file.name for file in files)]
-        return output_of(command, str(files[0]), remedy, cwd=copy, **identity).decode()
+        with output_of(command, str(files[0]), remedy, cwd=copy, **identity) as dump:
+            yield from text_lines(dump, files[0])
 
 
-def from_dump(text: str, skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
+def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
     """The keys and values in one or more dumps, made with or without `-p`."""
     decode: Callable[[str], bytes] = bytes.fromhex
     key, is_data = None, False
-    lines = text.split("\n")
-    for number, line in enumerate(lines, 1):
+    for number, whole in enumerate(lines, 1):
+        line = whole.removesuffix("\n")
         if not line.startswith(" "):
             if line.startswith("format="):
                 decode = _from_printable if line == "format=print" else bytes.fromhex
@@ -75,7 +76,7 @@ def from_dump(text: str, skip: Callable[[str, str], None]) -> Iterator[tuple[byt
                 key, is_data = None, line == "HEADER=END"
         elif key is None:
             key = line[1:]
-        elif number < len(lines):  # A value without a line end may be cut.
+        elif line != whole:  # A value without a line end may be cut.
             try:
                 yield decode(key), decode(line[1:])
             except ValueError:

@@ -18,7 +18,8 @@ def read_parameters() -> dict[str, str]:
     """The parameters in this host's main.cf; none without Postfix."""
     command = shutil.which("postconf", path=f"{os.environ.get('PATH', '')}:/usr/sbin") or "postconf"
     try:
-        text = output_of([command, "-n"], "main.cf", "").decode(errors="replace")
+        with output_of([command, "-n"], "main.cf", "") as output:
+            text = output.read().decode(errors="replace")
     except Rejected:
         return {}
     return dict(re.findall(r"^(\S+) = ?(.*)$", text, re.MULTILINE))
@@ -28,7 +29,7 @@ def changed_lines(parameters: dict[str, str], port: str, restriction: str) -> li
     """The parameters that ask the policy service at `port`, with `restriction` in its place; or else one that adds it."""
 
     def replace(service: re.Match[str]) -> str:
-        return restriction if re.split("[:/]", service[1] or service[2])[-1] == port else service[0]
+        return restriction if _is_at(service, port) else service[0]
 
     lines = [f"{name} = {_SERVICE.sub(replace, value)}" for name, value in parameters.items()]
     if asking := [line for line in lines if restriction in line]:
@@ -37,3 +38,22 @@ def changed_lines(parameters: dict[str, str], port: str, restriction: str) -> li
     before = re.sub(r"(?:^|[\s,]+)(?:permit|reject|defer)[\s,]*$|[\s,]+$", "", present)  # Nothing is asked after these.
     parts = (before, restriction, present[len(before) :].strip(" ,"))
     return [f"{_RESTRICTIONS} = {', '.join(filter(None, parts))}"]
+
+
+def warnings(parameters: dict[str, str], predecessor: str, port: str, restriction: str) -> list[str]:
+    """A warning if `changed_lines` replaces nothing, so that Postfix may go on asking the predecessor."""
+    services = [each for value in parameters.values() for each in _SERVICE.finditer(value.replace(restriction, ""))]
+    if any(_is_at(each, port) for each in services):
+        return []
+    if services:
+        places = ", ".join(dict.fromkeys(each[1] or each[2] for each in services))
+        problem = f"Nothing was replaced in main.cf, which still asks {places}"
+    elif port and not any(restriction in value for value in parameters.values()):
+        problem = f"Nothing was replaced in main.cf, which does not ask {predecessor}"
+    else:
+        return []
+    return [f"{problem}. Take the other greylister out of Postfix before you stop it, or all mail is deferred."]
+
+
+def _is_at(service: re.Match[str], port: str) -> bool:
+    return re.split("[:/]", service[1] or service[2])[-1] == port

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
-from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
-from itertools import chain
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
+from tempfile import gettempdir
 from typing import Any, Final
 
 from raftcluster.codec import Value
@@ -16,10 +21,13 @@ from raftcluster.greylist.predecessors import main_cf, postgrey, rspamd, sqlgrey
 from raftcluster.greylist.predecessors.inventory import Inventory
 from raftcluster.greylist.predecessors.rows import InventoryRows
 from raftcluster.greylist.record_file import BATCH_ROWS, put_all
+from raftcluster.machines.greylist.clients import ClientRecord
 from raftcluster.machines.greylist.lists.rules import normal_pattern
+from raftcluster.machines.greylist.record import HEAD
 from raftcluster.machines.greylist.settings import NAMES, Settings
 
-_PART_ROWS: Final = 5 * BATCH_ROWS
+_REST: Final = 1.5  # times the duration of a command, so that most checks meet none
+_REST_SECONDS: Final = 0.025  # at most: a longer command has waited for the network or the disk
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
@@ -46,21 +54,33 @@ def move_in(
     before, now = move.settings, greylist.records.header()["time"]
     if not keep_settings:
         move.take_settings()
-    rows = InventoryRows(found, predecessor, move.settings, now)
+    with _file_errors():
+        rows = InventoryRows(found, predecessor, move.settings, now)
     move.take_schemes(rows, now)
-    forgotten = 0 if dry_run else move.take_records(rows, predecessor)
+    passed = Counter(HEAD.unpack_from(row)[3] for _, row in rows.triplets.rows())
+    inherited = sum(1 for _ in rows.inherited.rows())
+    allowed = Counter(
+        ClientRecord.unpack(row).is_allowed(now, move.settings.auto_allow) for _, row in rows.clients.rows()
+    )
+    forgotten = 0 if dry_run else move.take_records(rows, f"{passed.total() + inherited} records of {predecessor}")
     lists = move.take_lists()
     entries = move.take_entries()
-    passed = sum(record.passed for record in rows.triplets.values())
+    if found.unnamed:
+        found.notes.append(f"{found.unnamed} more rows were not taken than are named.")
+    lines: list[str] = []
+    if restriction:
+        parameters = main_cf.read_parameters()
+        lines = main_cf.changed_lines(parameters, found.port, restriction)
+        found.notes += main_cf.warnings(parameters, predecessor, found.port, restriction)
     return {
         "predecessor": predecessor,
         "dry_run": dry_run,
         "sources": found.sources,
-        "passed": passed,
-        "waiting": len(rows.triplets) - passed,
-        "inherited": len(rows.inherited),
-        "clients": len(rows.clients),
-        "allowed_clients": sum(each.is_allowed(now, move.settings.auto_allow) for each in rows.clients.values()),
+        "passed": passed[True],
+        "waiting": passed[False],
+        "inherited": inherited,
+        "clients": allowed.total(),
+        "allowed_clients": allowed[True],
         "expired": rows.expired,
         "forgotten": forgotten,
         "settings": [
@@ -72,7 +92,7 @@ def move_in(
         "entries": entries,
         "skipped": found.skipped,
         "notes": found.notes + _longer_waits(move.settings) + move.settings.warnings(),
-        "main_cf": main_cf.changed_lines(main_cf.read_parameters(), found.port, restriction) if restriction else [],
+        "main_cf": lines,
     }
 
 
@@ -88,18 +108,32 @@ def _read(predecessor: str, sources: list[str], config: Path | None) -> Inventor
         raise Rejected(
             f"no predecessor {predecessor!r:.40}", subject="predecessor", remedy=f"there are {', '.join(_READERS)}"
         )
-    try:
+    with _file_errors():
         found = _READERS[predecessor](sources, config)
-    except OSError as error:
-        remedy = (
-            "run this as root, or name a copy" if isinstance(error, PermissionError) else "name a file that can be read"
-        )
-        raise Refusal(
-            f"{error.filename}: {error.strerror or error}", subject=str(error.filename), remedy=remedy
-        ) from error
     if not (found.triplets or found.inherited or found.clients):
         found.notes.insert(0, "No record was found: is this the database that is in use?")
     return found
+
+
+@contextmanager
+def _file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        place, remedy = str(error.filename), "name a file that can be read"
+        if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            place, remedy = gettempdir(), "name a folder with more space in TMPDIR"
+        elif isinstance(error, PermissionError):
+            remedy = "run this as root, or name a copy"
+        raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
+
+
+def _paced(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
+    """Make the call, then leave the nodes to their checks for a while."""
+    start = time.monotonic()
+    counts = put(*arguments)
+    time.sleep(min(_REST * (time.monotonic() - start), _REST_SECONDS))
+    return counts
 
 
 class _Move:
@@ -133,32 +167,24 @@ class _Move:
         """Have checks look up the predecessor's keys until the last record has expired."""
         if not rows.schemes or not (rows.triplets or rows.inherited):
             return
-        end = max(record.expires for record in chain(rows.triplets.values(), rows.inherited.values()))
         schemes = {scheme: until for scheme, until in from_setting(self.settings.inherited).items() if until > now}
-        schemes |= {scheme: max(end, schemes.get(scheme, 0)) for scheme in rows.schemes}
+        schemes |= {scheme: max(rows.end, schemes.get(scheme, 0)) for scheme in rows.schemes}
         try:
             self._configure({"inherited": to_setting(schemes)})
         except Rejected as error:
             self._found.skip("records that are no exact triplets", error)
-            rows.inherited.clear()
+            rows.drop_inherited()
 
-    def take_records(self, rows: InventoryRows, predecessor: str) -> int:
+    def take_records(self, rows: InventoryRows, description: str) -> int:
         """Returns the number of records that an operator has had forgotten here."""
-        records, api = rows.triplets | rows.inherited, self._greylist.records
-        why = [f"{len(records)} records of {predecessor}", self._origin["author"], self._origin["reason"]]
+        api = self._greylist.records
+        why = [description, self._origin["author"], self._origin["reason"]]
         # Neighbouring keys share pages of the table, and neighbouring times share rows of the expiry index.
-        keys = sorted(records, key=lambda key: (key[0] // 16, records[key].expires))
-
-        def put_part(at: int) -> int:
-            part = ((key, records[key].pack()) for key in keys[at : at + _PART_ROWS])
-            return put_all(part, api.put, None if at else why)["forgotten"]
-
-        # One command is packed and synced while another is applied.
-        with ThreadPoolExecutor(2, "raftcluster-move-in") as pool:
-            forgotten = sum(pool.map(put_part, range(0, len(keys), _PART_ROWS)))
-        clients = [[key, client.pack()] for key, client in rows.clients.items()]
-        for at in range(0, len(clients), BATCH_ROWS):
-            forgotten += api.put_clients(clients[at : at + BATCH_ROWS])[2]
+        records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
+        forgotten = put_all(chain.from_iterable(records), partial(_paced, api.put), why)["forgotten"]
+        clients = rows.clients.rows()
+        while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
+            forgotten += _paced(api.put_clients, batch)[2]
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:
@@ -174,7 +200,7 @@ class _Move:
                 self._found.skip(f"{path} line {each['line']}: {each['text']}", each["why"])
         if taken:
             self._found.notes.append(
-                "The whitelists are now in the cluster. After editing one, run `raftcluster greylist lists import --sync FILE`."
+                "A move copies the whitelists into the cluster. After editing one, run `raftcluster greylist lists import --sync FILE`."
             )
         return taken
 

@@ -9,14 +9,15 @@ With `--privacy` each key is replaced by its SHA-1.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.greylist.key_schemes import KeyScheme, inherited_key
 from raftcluster.greylist.predecessors import berkeley_db, postgrey_options
-from raftcluster.greylist.predecessors.inventory import ROW_ERRORS, Inventory, TripletHistory
-from raftcluster.greylist.predecessors.sources import read_text
+from raftcluster.greylist.predecessors.inventory import ROW_ERRORS, Inventory
+from raftcluster.greylist.predecessors.sources import opened, text_blocks, text_lines
 
 _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.+)")
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")
@@ -32,11 +33,11 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     postgrey_options.translate(options, found)
     paths = paths or [postgrey_options.directory_of(options)]
     for path in paths:
-        for key, value in berkeley_db.from_dump(_dump(path, found), found.skip):
+        for key, value in berkeley_db.from_dump(_dump(path, found), found.skip_row):
             try:
                 _take(key, value, found)
             except ROW_ERRORS as error:
-                found.skip(key, error)
+                found.skip_row(key, error)
     near = [each if each.is_dir() else each.parent for each in ([config] if config else []) + paths]
     for about in ("client", "recipient"):
         found.lists += [(path, about) for path in _whitelists(options.get(f"whitelist-{about}s", []), about, near)]
@@ -55,23 +56,21 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     return found
 
 
-def _dump(path: Path, found: Inventory) -> str:
+def _dump(path: Path, found: Inventory) -> Iterator[str]:
     if path.is_dir():
         path /= "postgrey.db"
     if berkeley_db.is_database(path):
         clients = path.with_name("postgrey_clients.db")
         files = [path, clients] if clients != path and clients.exists() else [path]
         found.sources += map(str, files)
-        return berkeley_db.to_dump(files)
-    text = read_text(path)
-    if "HEADER=END" not in text:
-        raise Rejected(
-            f"{path} is no database of postgrey",
-            subject=str(path),
-            remedy="name its --dbdir, or a file with the output of db_dump",
-        )
-    found.sources.append(str(path))
-    return text
+        yield from berkeley_db.to_dump(files)
+        return
+    with opened(path) as file:
+        if not any("HEADER=END" in block for block in text_blocks(file, path)):
+            remedy = "name its --dbdir, or a file with the output of db_dump"
+            raise Rejected(f"{path} is no database of postgrey", subject=str(path), remedy=remedy)
+        found.sources.append(str(path))
+        yield from text_lines(file, path)
 
 
 def _take(key: bytes, value: bytes, found: Inventory) -> None:
@@ -82,7 +81,7 @@ def _take(key: bytes, value: bytes, found: Inventory) -> None:
     if first < _PASSES_MAX and b"@" not in key:
         _take_client(key, first, last, found)
         return
-    seen = TripletHistory(first, last, last - first >= found.setting("delay"))
+    seen = (first, last, last - first >= found.setting("delay"))
     if triplet := _TRIPLET.fullmatch(key):
         address, whole, sender, recipient = triplet.groups()
         width = "" if whole else f"/{found.setting('network6' if b':' in address else 'network4')}"
@@ -98,7 +97,7 @@ def _take_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
     if not _HASH.fullmatch(key):
         found.clients.append((key.decode(), passes, is_exempt, last))
     elif is_exempt:
-        found.inherited.append((inherited_key(key), TripletHistory(last, last, True)))
+        found.inherited.append((inherited_key(key), (last, last, True)))
 
 
 def _whitelists(named: list[str], about: str, near: list[Path]) -> list[Path]:

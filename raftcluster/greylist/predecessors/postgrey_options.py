@@ -13,13 +13,19 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.greylist.predecessors.inventory import Inventory
-from raftcluster.greylist.predecessors.sources import read_text
+from raftcluster.greylist.predecessors.sources import read_options
 from raftcluster.machines.greylist.settings import DAY, HOUR
 
 ETC: Final = Path("/etc")
 _DIRECTORIES: Final = (Path("/var/lib/postgrey"), Path("/var/spool/postfix/postgrey"))  # Debian's, and the others'
 _FIRST_USER: Final = 1000
 _SHORT: Final = {"i": "inet", "u": "unix", "d": "daemonize", "v": "verbose", "q": "quiet"}
+_VARIABLES: Final = {
+    "POSTGREY_TEXT": "greylist-text",
+    "POSTGREY_DELAY": "delay",
+    "POSTGREY_PORT": "inet",
+    "POSTGREY_SOCKET": "unix",
+}
 _OF_THE_PROCESS: Final = frozenset(
     "daemonize dbdir exim facility group inet listen-queue-size lookup-by-subnet pidfile quiet socketmode syslog-facility syslogfacility unix "
     "user verbose whitelist-clients whitelist-recipients".split()
@@ -87,7 +93,7 @@ def _running() -> Iterator[tuple[str, Options]]:
 def _from_file(path: Path) -> Options:
     """The options in a file of shell variables, a systemd unit, or a file with the command line alone."""
     try:
-        words = shlex.split(read_text(path).replace("\\\n", " "), comments=True)
+        words = shlex.split(read_options(path).replace("\\\n", " "), comments=True)
     except ValueError as error:
         raise Rejected(f"{path}: {error}", subject=str(path), remedy="correct its quotes") from error
     variables: dict[str, str] = {}
@@ -99,9 +105,11 @@ def _from_file(path: Path) -> Options:
             variables[name] = assignment[2]
         elif not re.fullmatch(r"export|\[\w+\]", text):
             variables[name] = f"{variables.get(name, '')} {text}"
+    if variables.get("POSTGREY_TYPE", "").strip() in ("unix", "inet"):  # Such a file has both, and the type chooses.
+        variables.pop("POSTGREY_PORT" if "unix" in variables["POSTGREY_TYPE"] else "POSTGREY_SOCKET", None)
     options: Options = {}
     for name, value in variables.items():
-        option = {"POSTGREY_TEXT": "greylist-text", "POSTGREY_DELAY": "delay", "POSTGREY_PORT": "inet"}.get(name)
+        option = _VARIABLES.get(name)
         options |= {option: [value]} if option and value and not value.startswith("-") else _from_line(value)
     return options
 

@@ -14,8 +14,8 @@ from typing import Final
 from raftcluster.errors import Rejected
 from raftcluster.greylist.key_schemes import KeyScheme, inherited_key
 from raftcluster.greylist.predecessors import redis_db
-from raftcluster.greylist.predecessors.inventory import Inventory, TripletHistory
-from raftcluster.greylist.predecessors.sources import read_bytes, read_text
+from raftcluster.greylist.predecessors.inventory import Inventory
+from raftcluster.greylist.predecessors.sources import head_of, opened, read_options
 from raftcluster.machines.greylist.settings import DAY, HOUR, MINUTE
 
 ETC: Final = Path("/etc/rspamd")
@@ -37,13 +37,11 @@ def read(sources: list[str], config: Path | None) -> Inventory:
             if not (hashed := envelope.fullmatch(key)):
                 continue
             if not re.fullmatch(rb"\d{1,11}", value):
-                found.skip(key, "its value is no time")
+                found.skip_row(key, "its value is no time")
                 continue
             first = int(value)
             last = first if expires is None else max(first, expires - expire)
-            found.inherited.append(
-                (inherited_key(hashed[1]), TripletHistory(first, last, last - first >= found.setting("delay")))
-            )
+            found.inherited.append((inherited_key(hashed[1]), (first, last, last - first >= found.setting("delay"))))
     if found.inherited:
         found.scheme = KeyScheme("rspamd", _number(options, "ipv4_mask", 19), _number(options, "ipv6_mask", 64))
     found.notes += [
@@ -62,9 +60,11 @@ def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
     options: dict[str, str] = {}
     for path in [config] if config else filter(Path.exists, usual):
         found.sources.append(str(path))
-        options |= {name: "".join(values) for name, *values in _OPTION.findall(read_text(path)) if name}
+        options |= {name: "".join(values) for name, *values in _OPTION.findall(read_options(path)) if name}
     if "timeout" in options:
         found.settings["delay"] = _number(options, "timeout", 0)
+    if "expire" in options:  # It counts as a default, because a short one would drop senders that the cluster knows.
+        found.defaults["life"] = _number(options, "expire", 0)
     if "message" in options:
         found.settings["text"] = options["message"]
     for name in sorted(options.keys() & {"greylist_min_score", "whitelist_symbols", "message_func"}):
@@ -100,10 +100,11 @@ def _items(source: str, prefix: str, found: Inventory) -> Iterator[redis_db.Item
     if "://" in source or Path(source).is_socket():
         yield from redis_db.from_server(source, f"{prefix}*")
         return
-    content = read_bytes(Path(source))
-    if not content.startswith((b"REDIS", b"VALKEY")):
-        raise Rejected(f"{source} is no file of Redis", subject=source, remedy="name dump.rdb, or redis://HOST:PORT/DB")
-    try:
-        yield from redis_db.from_file(content)
-    except ValueError as error:
-        found.skip(f"the rest of {source}", f"{error}; the server can be read instead, as redis://HOST:PORT/DB")
+    with opened(Path(source)) as file:
+        if not head_of(file).startswith((b"REDIS", b"VALKEY")):
+            remedy = "name dump.rdb, or redis://HOST:PORT/DB"
+            raise Rejected(f"{source} is no file of Redis", subject=source, remedy=remedy)
+        try:
+            yield from redis_db.from_file(file)
+        except ValueError as error:
+            found.skip(f"the rest of {source}", f"{error}; the server can be read instead, as redis://HOST:PORT/DB")

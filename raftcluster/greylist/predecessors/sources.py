@@ -1,52 +1,136 @@
-"""Reading a predecessor's files, and running its tools."""
+"""Reading a predecessor's files block by block and within limits, and running its tools."""
 
 from __future__ import annotations
 
 import bz2
+import codecs
 import gzip
 import lzma
 import subprocess
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from tempfile import TemporaryFile
+from typing import IO, Any, Final
 
 from raftcluster import limits
-from raftcluster.arguments import to_text
+from raftcluster.arguments import to_text, wide_encoding
 from raftcluster.errors import Rejected
 
-_COMPRESSIONS: Final[dict[bytes, Callable[[bytes], bytes]]] = {
-    b"\x1f\x8b": gzip.decompress,
-    b"BZh": bz2.decompress,
-    b"\xfd7zXZ": lzma.decompress,
+BLOCK_BYTES: Final = 64 * limits.KIB
+_COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
+    b"\x1f\x8b": gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ": lzma.open,
 }
 
 
-def read_bytes(path: Path) -> bytes:
-    """The content of a file or pipe, decompressed. Raises `OSError`, `Rejected`."""
-    if path.is_char_device():
+@contextmanager
+def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
+    """The content of a file or pipe, decompressed and seekable. Raises `OSError`, `Rejected`.
+
+    It is measured first, so that too much is refused in seconds, and not after minutes of parsing.
+    """
+    if path.is_char_device() or path.is_block_device():
         raise Rejected(f"{path} is a device", subject=str(path), remedy="name a file")
-    content = path.read_bytes()
-    try:
-        return next((expand(content) for magic, expand in _COMPRESSIONS.items() if content.startswith(magic)), content)
-    except (OSError, EOFError, ValueError, zlib.error, lzma.LZMAError) as error:
-        raise Rejected(f"{path} cannot be decompressed: {error}", subject=str(path), remedy="copy it again") from error
+    measured = partial(_measured, path, limit_bytes or limits.MOVE_IN_BYTES)
+    with ExitStack() as stack:
+        file: IO[bytes] = stack.enter_context(path.open("rb"))
+        if not file.seekable():
+            pipe, file = file, stack.enter_context(TemporaryFile())
+            file.writelines(measured(pipe))
+        head = head_of(file)
+        for magic, expand in _COMPRESSIONS.items():
+            if head.startswith(magic):
+                file = stack.enter_context(expand(file))
+        try:
+            for _ in measured(file):
+                pass
+        except (OSError, EOFError, ValueError, MemoryError, zlib.error, lzma.LZMAError) as error:
+            raise Rejected(f"{path} cannot be read: {error}", subject=str(path), remedy="copy it again") from error
+        file.seek(0)
+        yield file
 
 
-def read_text(path: Path) -> str:
-    return to_text(read_bytes(path))
+def head_of(file: IO[bytes]) -> bytes:
+    """The first bytes, by which formats are told apart. The file is at its beginning afterwards."""
+    file.seek(0)
+    head = file.read(256)
+    file.seek(0)
+    return head
 
 
-def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any) -> bytes:
-    """The output of a tool that reads `subject`; `options` are those of `subprocess.run`. Raises `Rejected`."""
-    try:
-        done = subprocess.run(command, capture_output=True, timeout=limits.MOVE_IN_TOOL_SECONDS, check=False, **options)
-    except OSError as error:
-        problem = str(error.strerror)
-    except subprocess.TimeoutExpired:
-        problem = f"no answer within {limits.MOVE_IN_TOOL_SECONDS:.0f} s"
-    else:
-        if done.returncode == 0:
-            return bytes(done.stdout)
-        problem = to_text(done.stderr).strip()[:200]
+def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
+    """The text as `to_text` reads it, in blocks of whole lines. Raises `Rejected` for a line that is too long."""
+    blocks: Iterable[bytes] = iter(partial(file.read, BLOCK_BYTES), b"")
+    if wide := wide_encoding(head_of(file)):
+        blocks = (text.encode() for text in codecs.iterdecode(blocks, wide, "replace"))
+    held = bytearray()
+    for block in blocks:
+        end = (
+            max(block.rfind(b"\n"), block.rfind(b"\r", 0, -2)) + 1
+        )  # A CR at the end may have its LF in the next block.
+        if end:
+            yield to_text(bytes(held) + block[:end])
+            held.clear()
+        held += block[end:]
+        if len(held) > limits.MOVE_IN_LINE_BYTES:
+            problem = f"{path} has a line of more than {limits.MOVE_IN_LINE_BYTES // limits.MIB} MiB"
+            raise Rejected(problem, subject=str(path), remedy="name a text file")
+    yield to_text(bytes(held))
+
+
+def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
+    """The lines of `text_blocks`, each with its end if it has one."""
+    for block in text_blocks(file, path):
+        *lines, rest = block.split("\n")
+        yield from (line + "\n" for line in lines)
+        if rest:
+            yield rest
+
+
+def read_options(path: Path) -> str:
+    """The whole text of a configuration. Raises `OSError`, `Rejected`."""
+    with opened(path, limits.MOVE_IN_OPTIONS_BYTES) as file:
+        return to_text(file.read())
+
+
+@contextmanager
+def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any) -> Iterator[IO[bytes]]:
+    """The output of a tool that reads `subject`, in a temporary file; `options` are those of `subprocess.run`. Raises `Rejected`."""
+    with TemporaryFile() as file:
+        try:
+            done = subprocess.run(
+                command,
+                stdout=file,
+                stderr=subprocess.PIPE,
+                timeout=limits.MOVE_IN_TOOL_SECONDS,
+                check=False,
+                **options,
+            )
+        except OSError as error:
+            problem = str(error.strerror)
+        except subprocess.TimeoutExpired:
+            problem = f"no answer within {limits.MOVE_IN_TOOL_SECONDS:.0f} s"
+        else:
+            if done.returncode == 0:
+                file.seek(0)
+                yield file
+                return
+            problem = to_text(done.stderr).strip()[:200]
     raise Rejected(f"{subject} cannot be read: {command[0]}: {problem}", subject=subject, remedy=remedy)
+
+
+def _measured(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
+    """The blocks of `file`. Raises `Rejected` beyond the limits."""
+    size = lines = 0
+    while block := file.read(BLOCK_BYTES):
+        size += len(block)
+        lines += block.count(b"\n")
+        if size > limit_bytes or lines > limits.MOVE_IN_LINES:
+            most = f"{limit_bytes // limits.MIB:,} MiB" if size > limit_bytes else f"{limits.MOVE_IN_LINES:,} lines"
+            remedy = "is it the right file? Records can be moved in several parts"
+            raise Rejected(f"{path} holds more than {most}", subject=str(path), remedy=remedy)
+        yield block

@@ -3,64 +3,103 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 _STATEMENT: Final = re.compile(
     r"^(CREATE TABLE(?: IF NOT EXISTS)?|(?:INSERT|REPLACE)(?: +IGNORE)? +INTO|COPY) +([^\s(]+)\s*",
     re.MULTILINE | re.IGNORECASE,
 )
-_COLUMNS: Final = re.compile(r"(?:\(([^()]*)\)\s*)?(?:VALUES|FROM stdin;\n)", re.IGNORECASE)
+_COLUMNS: Final = re.compile(r"\s*+(?:\(([^()]*)\)\s*)?(?:VALUES|FROM stdin;\n)", re.IGNORECASE)
 _DEFINITION: Final = re.compile(r"""[(,]\s*[`"]?(\w+)[`"]? +(?!KEY\b)[a-z]""", re.IGNORECASE)
 _STANDARD_VALUE: Final = re.compile(r"\s*+(?:'((?>(?:[^']++|'')*))'|([^,()'\s]++))\s*+([,)])")
 _MYSQL_VALUE: Final = re.compile(r"\s*+(?:'((?>(?:[^'\\]++|\\.|'')*))'|([^,()'\s]++))\s*+([,)])")
 _ROW: Final = re.compile(r"[\s,]*+\(")
 _END: Final = re.compile(r"\s*+(?:;|ON )")
 _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a"}
+_LINE: Final = re.compile(r"(\\\.)|(.*)\n")
+_UP_TO_END: Final = re.compile(r"(?=([^;]*))")
+_AHEAD: Final = 65_536  # characters; a longer row or definition counts as malformed
 
 
-def rows(text: str, skip: Callable[[str, str], None]) -> Iterator[tuple[str, dict[str, str]]]:
+class _Place:
+    """A place in a text that comes in blocks of whole lines, of which only the next ones are kept."""
+
+    def __init__(self, blocks: Iterable[str]) -> None:
+        self._blocks, self._text = iter(blocks), "\n"
+        self._at, self._dropped = 1, -1
+
+    @property
+    def offset(self) -> int:
+        return self._dropped + self._at
+
+    def take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        """Pass over the pattern, if it is next."""
+        while len(self._text) - self._at < _AHEAD and self._read():
+            pass
+        if found := pattern.match(self._text, self._at):
+            self._at = found.end()
+        return found
+
+    def expect(self, pattern: re.Pattern[str]) -> re.Match[str]:
+        """`take`, or raise `ValueError`."""
+        if (found := self.take(pattern)) is None:
+            raise ValueError(self.offset)
+        return found
+
+    def find(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        """Go behind the next occurrence of a pattern that lies within a line."""
+        while (found := pattern.search(self._text, self._at)) is None:
+            self._at = len(self._text)
+            if not self._read():
+                return None
+        self._at = found.end()
+        return found
+
+    def _read(self) -> bool:
+        if (block := next(self._blocks, None)) is None:
+            return False
+        passed = self._at - 1  # One character stays, by which `^` knows the beginning of a line.
+        self._text, self._at, self._dropped = self._text[passed:] + block, 1, self._dropped + passed
+        return True
+
+
+def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[str, dict[str, str]]]:
     """Each row with the name of its table. Where the dump names no columns, they are called "0", "1" and so on."""
     defined: dict[str, list[str]] = {}
-    for statement in _STATEMENT.finditer(text):
-        verb, table, at = statement[1].upper(), statement[2].rpartition(".")[2].strip('`"'), statement.end()
+    place = _Place(blocks)
+    while statement := place.find(_STATEMENT):
+        verb, table = statement[1].upper(), statement[2].rpartition(".")[2].strip('`"')
+        start = place.offset - len(statement[0])
         if verb.startswith("CREATE"):
-            defined[table] = _DEFINITION.findall(text, at, text.find(";", at))
+            defined[table] = _DEFINITION.findall(place.expect(_UP_TO_END)[1])
             continue
         try:
-            head = _COLUMNS.match(text, at)
-            if head is None:
-                raise ValueError(at)
+            head = place.expect(_COLUMNS)
             names = re.findall(r"\w+", head[1]) if head[1] else defined.get(table)
-            for values in (
-                _copied(text, head.end()) if verb == "COPY" else _inserted(text, head.end(), "`" in statement[2])
-            ):
+            for values in _copied(place) if verb == "COPY" else _inserted(place, "`" in statement[2]):
                 yield table, dict(zip(names or map(str, range(len(values))), values, strict=False))
         except ValueError:
-            skip(f"the rest of {verb} {table} at character {statement.start()}", "the statement is cut or malformed")
+            skip(f"the rest of {verb} {table} at character {start}", "the statement is cut or malformed")
 
 
-def _copied(text: str, at: int) -> Iterator[list[str]]:
-    while not text.startswith("\\.", at):
-        end = text.index("\n", at)
-        yield [_unescaped(cell) for cell in text[at:end].split("\t")]
-        at = end + 1
+def _copied(place: _Place) -> Iterator[list[str]]:
+    while not (line := place.expect(_LINE))[1]:
+        yield [_unescaped(cell) for cell in line[2].split("\t")]
 
 
-def _inserted(text: str, at: int, is_mysql: bool) -> Iterator[list[str]]:
+def _inserted(place: _Place, is_mysql: bool) -> Iterator[list[str]]:
     """The rows after VALUES. Only in MySQL does a backslash escape."""
     pattern = _MYSQL_VALUE if is_mysql else _STANDARD_VALUE
-    while row := _ROW.match(text, at):
-        values, at, separator = [], row.end(), ","
+    while place.take(_ROW):
+        values, separator = [], ","
         while separator == ",":
-            value = pattern.match(text, at)
-            if value is None:
-                raise ValueError(at)
-            (quoted, bare, separator), at = value.groups(), value.end()
+            quoted, bare, separator = place.expect(pattern).groups()
             values.append(bare or (_unescaped(quoted) if is_mysql and "\\" in quoted else quoted.replace("''", "'")))
+            if len(values) > _AHEAD:
+                raise ValueError(place.offset)
         yield values
-    if not _END.match(text, at):
-        raise ValueError(at)
+    place.expect(_END)
 
 
 def _unescaped(text: str) -> str:

@@ -13,18 +13,16 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from raftcluster.arguments import to_text
 from raftcluster.errors import Rejected
 from raftcluster.greylist.key_schemes import SQLGREY_NONE, KeyScheme, inherited_key
 from raftcluster.greylist.predecessors import sql_dump
 from raftcluster.greylist.predecessors.inventory import (
     ROW_ERRORS,
     Inventory,
-    TripletHistory,
     to_client,
     to_time,
 )
-from raftcluster.greylist.predecessors.sources import read_bytes, read_text
+from raftcluster.greylist.predecessors.sources import head_of, opened, read_options, text_blocks
 from raftcluster.machines.greylist.rules import network_of
 from raftcluster.machines.greylist.settings import DAY, HOUR, MINUTE
 
@@ -33,6 +31,8 @@ _HOME: Final = Path("/var/lib/sqlgrey")
 _REMEDY: Final = (
     "name its SQLite file, or a file with the output of `mysqldump sqlgrey` or `pg_dump --format=plain sqlgrey`"
 )
+_OWN_TABLE: Final = re.compile(r"(?:TABLE|EXISTS|INTO|COPY) \S*(?:_awl|connect)\b", re.IGNORECASE)
+_ZONE: Final = re.compile(r"SET TIME_ZONE='([-+][\d:]+)'")
 _TIMES: Final = {"reconnect_delay": ("delay", MINUTE), "max_connect_age": ("window", HOUR), "awl_age": ("life", DAY)}
 _TABLES: Final = {
     "connect": "sender_name sender_domain src rcpt first_seen",
@@ -61,7 +61,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
                 else:
                     _take(table, row, found)
             except ROW_ERRORS as error:
-                found.skip(f"{table} {' '.join(row.values())}", error)
+                found.skip_row(f"{table} {' '.join(row.values())}", error)
     if found.inherited:
         found.scheme = KeyScheme("sqlgrey", found.setting("network4"), found.setting("network6"))
         found.notes.append(
@@ -74,7 +74,7 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
     found.sources.append(str(config))
     options = {
         name: value.strip()
-        for name, value in re.findall(r"^[ \t]*(\w+)[ \t]*=([^#\n]*)", read_text(config), re.MULTILINE)
+        for name, value in re.findall(r"^[ \t]*(\w+)[ \t]*=([^#\n]*)", read_options(config), re.MULTILINE)
     }
     for name, value in options.items():
         match name, value:
@@ -102,23 +102,18 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
 
 
 def _rows(path: Path, found: Inventory) -> Iterator[tuple[str, dict[str, str]]]:
-    content = read_bytes(path)
-    if content.startswith(b"SQLite format 3"):
-        yield from _sqlite_rows(path)
-        return
-    text = to_text(content)
-    if content.startswith(b"PGDMP") or not re.search(
-        r"(?:TABLE|EXISTS|INTO|COPY) \S*(?:_awl|connect)\b", text, re.IGNORECASE
-    ):
-        raise Rejected(f"{path} has no tables of sqlgrey in SQL", subject=str(path), remedy=_REMEDY)
-    zone = re.search(r"SET TIME_ZONE='([-+][\d:]+)'", text)
-    for table, values in sql_dump.rows(text, found.skip):
-        if table in _TABLES:
-            row = dict(zip(_TABLES[table].split(), values.values(), strict=False)) if "0" in values else values
-            yield (
-                table,
-                {name: value + zone[1] if zone and name.endswith("_seen") else value for name, value in row.items()},
-            )
+    with opened(path) as file:
+        head = head_of(file)
+        if head.startswith(b"SQLite format 3"):
+            yield from _sqlite_rows(path)
+            return
+        if head.startswith(b"PGDMP") or not any(map(_OWN_TABLE.search, text_blocks(file, path))):
+            raise Rejected(f"{path} has no tables of sqlgrey in SQL", subject=str(path), remedy=_REMEDY)
+        zone = next((each[1] for each in map(_ZONE.search, text_blocks(file, path)) if each), "")
+        for table, values in sql_dump.rows(text_blocks(file, path), found.skip_row):
+            if table in _TABLES:
+                row = dict(zip(_TABLES[table].split(), values.values(), strict=False)) if "0" in values else values
+                yield table, {name: value + zone if name.endswith("_seen") else value for name, value in row.items()}
 
 
 def _sqlite_rows(path: Path) -> Iterator[tuple[str, dict[str, str]]]:
@@ -128,7 +123,7 @@ def _sqlite_rows(path: Path) -> Iterator[tuple[str, dict[str, str]]]:
             present = {name for (name,) in database.execute("SELECT name FROM sqlite_master")}
             for table in sorted(present & _TABLES.keys()) or _TABLES:
                 names = _TABLES[table].split()
-                for values in database.execute(f"SELECT {', '.join(names)} FROM {table}").fetchall():
+                for values in database.execute(f"SELECT {', '.join(names)} FROM {table}"):
                     yield table, dict(zip(names, map(str, values), strict=True))
     except sqlite3.Error as error:
         raise Rejected(f"{path}: {error}", subject=str(path), remedy=_REMEDY) from error
@@ -139,12 +134,12 @@ def _take(table: str, row: dict[str, str], found: Inventory) -> None:
     if table == "connect":
         first = to_time(row["first_seen"])
         sender = b"@".join(part for part in (_raw(row["sender_name"]), domain) if part != SQLGREY_NONE)
-        found.triplets.append((client, sender, _raw(row["rcpt"]), TripletHistory(first, first, False)))
+        found.triplets.append((client, sender, _raw(row["rcpt"]), (first, first, False)))
         return
     network = network_of(client.partition("/")[0], found.setting("network4"), found.setting("network6"))
     key = inherited_key(network, domain, *([_raw(row["sender_name"])] if table == "from_awl" else []))
     last = to_time(row["last_seen"])  # MySQL overwrites or zeroes `first_seen`.
-    found.inherited.append((key, TripletHistory(last, last, True)))
+    found.inherited.append((key, (last, last, True)))
 
 
 def _take_choice(table: str, row: dict[str, str], method: str, found: Inventory) -> None:
