@@ -20,6 +20,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from raftcluster import limits
+from raftcluster.aio import AsyncIteration, Iteration
 from raftcluster.apis.leases.api import Leases
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
@@ -30,6 +31,8 @@ from raftcluster.server.call_table import Call, register
 from raftcluster.server.calls import ApiPart, call, declared, stream
 from raftcluster.server.node_client import ANSWER_SECONDS
 from raftcluster.server.node_connection import NodeConnection
+from raftcluster.server.remote_logs import LogCursor
+from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.server.web import tokens as web_tokens
 
 HOUR: Final = 3600.0
@@ -68,10 +71,6 @@ def _replace(node: Any, *, old: str, new: str, ttl_s: float = HOUR, **options: A
 def _invitation(node: Any, name: str, token: object) -> Value:
     own = node.members.get(node.id)
     return {"name": name, "token": str(token), "host": own.host, "port": own.port}
-
-
-def _logs(node: Any, *, since: float | None = None, follow: bool = False) -> Items:
-    return Items(node.logs(since, follow=follow), lambda batch: batch.to_value())
 
 
 def _backup(node: Any, *, local: bool = False) -> Items:
@@ -263,15 +262,19 @@ class Client(NodeApi):
     def _every(self, every: float = 1.0) -> None:
         """`status` every `every` seconds."""
 
-    def _since(self, since: float | None = None, *, follow: bool = False) -> None:
+    watch_status, awatch_status = stream("status.watch", _every, workers=False)  # `ControlServer` executes it.
+
+    def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Value]:
         """The mail logs of all members, merged by time, in batches: see `Node.logs`.
 
         `entries` are pairs of a node's name and a dict as in docs/logs-and-events.md, `notices` pairs of a node's name and the reason why
         it does not answer, which is empty once it answers again.
         """
+        return RemoteIteration(LogCursor(self, since, follow))
 
-    watch_status, awatch_status = stream("status.watch", _every, workers=False)  # `ControlServer` executes it.
-    logs, alogs = stream("logs", _since, _logs, workers=False)
+    def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Value]:
+        """`logs` for `async for`."""
+        return AsyncRemoteIteration(LogCursor(self, since, follow))
 
     def backup(self, path: str | os.PathLike[str], *, local: bool = False) -> dict[str, Value]:
         """Write the state of the cluster to the new file `path`, verify the file and return its summary: see `Node.backup`.

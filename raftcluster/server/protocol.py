@@ -37,6 +37,7 @@ ERRORS: Final = {
     for each in vars(errors).values()
     if isinstance(each, type) and issubclass(each, RaftclusterError)
 }
+_SCALARS: Final = frozenset((str, bytes, int, float, bool, NoneType))
 _CHECK_TYPES: Final = frozenset(
     product((str,), (str, bytes), (str, bytes), (str, NoneType), (str, NoneType), (bool,), (bool,), (str,), (float,))
 )
@@ -181,6 +182,8 @@ def _packed(message: list[Value], frame_bytes: int = limits.WORKER_FRAME_BYTES) 
 
 def plain(value: object) -> Value:
     """`value` for msgpack: records become dicts, sequences lists, sets sorted lists."""
+    if type(value) in _SCALARS:
+        return value
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if callable(named := getattr(value, "_asdict", None)):

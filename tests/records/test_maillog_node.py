@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,9 @@ import pytest
 
 import raftcluster
 from raftcluster.errors import Rejected
+from raftcluster.records.maillog import entry, files, merge
+from raftcluster.server.call_server import ControlServer
+from raftcluster.server.call_table import CALLS
 from raftcluster.server.client import Client
 from raftcluster.server.worker import Worker
 from tests.support.helpers import eventually, free_ports
@@ -77,6 +81,40 @@ def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.S
     assert 0 < found[1].seconds_left <= found[0].seconds_left
     assert [each.sequence for each in found] == [1, 2, 3, 4, 5, 6, 7, 8]
     assert node.status()["maillog"]["last"] == 8
+
+
+def test_a_client_parses_the_merged_log_itself(
+    service: raftcluster.Service, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, client = service.node, Client(service.node.directory.control_socket)
+    for number in range(300):  # Escaped, a batch of these would be larger than a frame.
+        node.maillog.write(
+            "antispam", "Deleted", **dict.fromkeys(("helo", "sender", "subject"), f"{number}{'ü' * 990}")
+        )
+    assert node.maillog.flush()
+    wanted = [["mx1", each.record()] for each in node.maillog.read()]
+    threads = set()
+
+    def parse(line: bytes) -> entry.MailLogEntry | None:
+        threads.add(threading.current_thread())
+        return real(line)
+
+    async def asynchronously() -> list[Any]:
+        return [each async for batch in client.alogs(1.0) for each in batch["entries"]]
+
+    real = entry.parse
+    for module in (entry, files, merge):
+        monkeypatch.setattr(module, "parse", parse)
+    assert [each for batch in client.logs(1.0) for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
+    assert len(wanted) == 300 and threads == {threading.current_thread()}
+    assert [each for batch in client.stream("logs") for each in batch["entries"]] == wanted, "an older client"
+    monkeypatch.delitem(CALLS, "logs.lines")
+    older, client = ControlServer(node, tmp_path / "older.sock"), Client(tmp_path / "older.sock")
+    older.start()
+    try:
+        assert [each for batch in client.logs() for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
+    finally:
+        older.close()
 
 
 def test_no_byte_of_the_log_is_in_what_is_replicated(service: raftcluster.Service) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from collections import Counter
 from datetime import UTC, datetime
 from html.parser import HTMLParser
@@ -16,6 +17,7 @@ from raftcluster import Rejected, greylist_report, limits, postgrey_lines, postg
 from raftcluster.records.maillog.entry import DROPPED, LOG, NOT_VERIFIED, PASSED, REJECTED, VERIFIED, MailLogEntry
 from raftcluster.records.maillog.merge import Batch, Logged, Notice
 from raftcluster.records.report.rows import OUTCOMES
+from raftcluster.records.report.waits import OpenWaits
 from tests.support.zones import BERLIN, zone
 
 START = datetime(2024, 10, 26, tzinfo=UTC).timestamp()
@@ -178,3 +180,19 @@ def test_no_value_begins_a_field_or_line_of_postgrey() -> None:
     batches = [Batch(written("a, recipient=c> to=<d\n\udcff"), [])]
     assert [(line.count(", recipient="), line.isprintable()) for line in postgrey_lines(batches)] == [(1, True)] * 4
     assert [(line.count(" to=<"), line.isprintable()) for line in postgreyreport_lines(batches)] == [(1, True)]
+
+
+def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
+    waits = OpenWaits()
+    waits.add(*at(0, "new"))  # Tables are loaded.
+    tracemalloc.start()
+    try:
+        for number in range(1_300):
+            client = f"10.0.{number % 20}.7"
+            waits.add(
+                *at(number, "new", client=client, client_name="unknown", sender=f"first.last{number}@example.net")
+            )
+        size, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size / 1_300 * limits.REPORT_WAITS < 110 * 10**6

@@ -45,7 +45,7 @@ PACKAGES = {
     "hosts": "storage transport",
     "lifecycle": "apis consensus hosts machines membership records storage transport",
     "node": "apis consensus greylist hosts lifecycle machines membership records storage transport",
-    "server": "apis greylist lifecycle machines node transport",
+    "server": "apis greylist lifecycle machines node records transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""
 CLI_IMPORTS = ("raftcluster", "raftcluster.arguments", "raftcluster.errors", "raftcluster.server.client")

@@ -1,11 +1,12 @@
 """Entries of the mail log: one decision about one recipient of one message. Pure.
 
-An entry is a line of JSON without its empty fields. `sequence` comes first, so that a binary search need not parse the lines.
+An entry is a line of JSON without its empty fields. `sequence` and `time` come first, so that lines are found and merged without parsing them.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from typing import Any, Final, NamedTuple
 
 from raftcluster import limits
@@ -128,6 +129,7 @@ _quoted: Final = json.encoder.encode_basestring_ascii
 _END: Final = 253_402_300_800
 """`datetime` has no later year than 9999."""
 _START: Final = b'{"sequence":'
+_TIME: Final = re.compile(rb'\{"sequence":\d+,"time":(\d{1,11}(?:\.\d+)?),')
 _TYPES: Final = {name: type(value) for name, value in MailLogEntry._field_defaults.items()} | {
     "time": float,
     "action": str,
@@ -161,6 +163,13 @@ def sequence_of(line: bytes) -> int | None:
         return None
     number, comma, _ = line[len(_START) :].partition(b",")
     return int(number) if comma and number.isdigit() else None
+
+
+def time_of(line: bytes) -> float | None:
+    """The time of a line, which may be malformed behind it; None if it has none."""
+    if found := _TIME.match(line):
+        return float(found[1])
+    return None if (entry := parse(line)) is None else entry.time
 
 
 def parse(line: bytes) -> MailLogEntry | None:

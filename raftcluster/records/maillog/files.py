@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftcluster import limits
-from raftcluster.records.maillog.entry import Decision, MailLogEntry, parse, sequence_of
+from raftcluster.records.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of
 from raftcluster.records.maillog.settings import MailLogSettings
 from raftcluster.storage.directory import sync_directory
 
@@ -90,7 +90,7 @@ def page(
                     if upto is not None and sequence > upto:
                         return LogPage(lines, last, True, oldest)
                     last = max(last, sequence)
-                    if not since or ((entry := parse(line)) is not None and entry.time >= since):
+                    if not since or (time_of(line) or 0) >= since:
                         lines.append(line)
                         size += len(line)
                     if size >= limit_bytes or scanned >= limits.MAILLOG_SCAN_BYTES:

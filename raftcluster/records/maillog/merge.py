@@ -2,7 +2,8 @@
 
 A thread per node reads its pages, at most a few ahead. Existing entries are merged in the order of their times, by each node's clock.
 When the logs are followed, new entries are sorted within `HOLD_SECONDS`. A node that does not answer is reported once, and so is its
-return; it does not hold up the others.
+return; it does not hold up the others. Lines are merged unparsed, and a node passes them to its clients so: parsing would take ten times as
+long, on the interpreter that the checks need.
 
 Wire, on a connection of the kind `logs`: the request {"after", "since", "wait"} is answered with {"lines", "last", "end", "oldest"} or
 {"error"}, any number of times. `after` is the number of the last entry that was read, so nothing is lost or repeated when a connection
@@ -11,18 +12,20 @@ breaks or a node restarts.
 
 from __future__ import annotations
 
+import contextlib
 import heapq
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from operator import itemgetter
 from queue import Empty, Full, Queue
 from typing import Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
-from raftcluster.records.maillog.entry import GREYLISTING, MailLogEntry, parse
+from raftcluster.records.maillog.entry import GREYLISTING, MailLogEntry, parse, time_of
 from raftcluster.records.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
 
@@ -68,6 +71,27 @@ class Batch(NamedTuple):
         return {"entries": entries, "notices": [[*each] for each in self.notices]}
 
 
+class LineBatch(NamedTuple):
+    """A `Batch` before it is parsed."""
+
+    lines: bytes
+    """Each is a node's name, a tab, and a line of its log."""
+    notices: list[Notice]
+
+    def to_value(self) -> dict[str, Value]:
+        """The plain form, which a client gets."""
+        return {"lines": self.lines, "notices": [[*each] for each in self.notices]}
+
+    def parsed(self) -> Batch:
+        """The batch, without malformed lines."""
+        pairs = (line.partition(b"\t") for line in self.lines.split(b"\n")[:-1])
+        return Batch([Logged(node.decode(), entry) for node, _, line in pairs if (entry := parse(line))], self.notices)
+
+
+_Line = tuple[float, bytes]
+"""A time, and a line as in `LineBatch`."""
+_time: Final = itemgetter(0)
+
 Batches = Iterable[Batch | Mapping[str, Value]]
 """The result of `Node.logs`, `Client.logs` or `read_logs`."""
 
@@ -100,7 +124,7 @@ class MergedLog:
         self._created_at = time.time()
         self._closed = threading.Event()
         self._notices: deque[Notice] = deque()
-        self._channels: dict[str, Queue[list[Logged] | None]] = {name: Queue(PAGES) for name in sources}
+        self._channels: dict[str, Queue[list[_Line] | None]] = {name: Queue(PAGES) for name in sources}
         """Pages; None follows the last page of existing entries."""
         try:
             for name, source in sources.items():
@@ -111,6 +135,11 @@ class MergedLog:
             raise
 
     def __iter__(self) -> Iterator[Batch]:
+        with contextlib.closing(self.line_batches()) as batches:
+            yield from map(LineBatch.parsed, batches)
+
+    def line_batches(self) -> Generator[LineBatch, None, None]:
+        """The batches unparsed, instead of iterating over it."""
         try:
             yield from self._batches()
         finally:
@@ -123,24 +152,28 @@ class MergedLog:
     def _is_over(self) -> bool:
         return self._closed.is_set() or self._closing.is_set()
 
-    def _batches(self) -> Iterator[Batch]:
-        batch: list[Logged] = []
-        for each in heapq.merge(*map(self._existing, self._channels.values()), key=lambda each: each.entry.time):
-            batch.append(each)
-            if len(batch) == BATCH:
-                yield Batch(batch, self._new_notices())
-                batch = []
-        yield Batch(batch, self._new_notices())
+    def _batches(self) -> Iterator[LineBatch]:
+        yield from self._batched(heapq.merge(*map(self._existing, self._channels.values()), key=_time))
         while self._follow and not self._closed.wait(HOLD_SECONDS) and not self._is_over():
-            entries = sorted(self._new_entries(), key=lambda each: each.entry.time)
-            notices = self._new_notices()
-            if entries or notices:
-                yield Batch(entries, notices)
+            if (lines := sorted(self._new_entries(), key=_time)) or self._notices:
+                yield from self._batched(lines)
+
+    def _batched(self, lines: Iterable[_Line]) -> Iterator[LineBatch]:
+        """The last batch may be empty."""
+        batch: list[bytes] = []
+        size = 0
+        for _, line in lines:
+            batch.append(line)
+            size += len(line)
+            if len(batch) == BATCH or size >= limits.MAILLOG_PAGE_BYTES:
+                yield LineBatch(b"".join(batch), self._new_notices())
+                batch, size = [], 0
+        yield LineBatch(b"".join(batch), self._new_notices())
 
     def _new_notices(self) -> list[Notice]:
         return [self._notices.popleft() for _ in range(len(self._notices))]
 
-    def _existing(self, channel: Queue[list[Logged] | None]) -> Iterator[Logged]:
+    def _existing(self, channel: Queue[list[_Line] | None]) -> Iterator[_Line]:
         while not self._is_over():
             try:
                 page = channel.get(timeout=HOLD_SECONDS)
@@ -150,7 +183,7 @@ class MergedLog:
                 return
             yield from page
 
-    def _new_entries(self) -> Iterator[Logged]:
+    def _new_entries(self) -> Iterator[_Line]:
         for channel in self._channels.values():
             try:
                 while True:
@@ -170,6 +203,7 @@ class MergedLog:
     def _read(self, name: str, source: Source) -> None:
         after = FROM_THE_END if self._follow and self._since is None else 0
         since = self._since or 0.0
+        prefix = f"{name}\t".encode()
         is_live = is_silent = False
         while not self._is_over():
             try:
@@ -190,7 +224,7 @@ class MergedLog:
             if is_silent:
                 is_silent = False
                 self._notices.append(Notice(name, ""))
-            found = [Logged(name, entry) for line in lines if (entry := parse(line)) is not None]
+            found = [(moment, prefix + line) for line in lines if (moment := time_of(line)) is not None]
             if found and not self._put(name, found):
                 return
             if end:
@@ -200,7 +234,7 @@ class MergedLog:
                 if not self._put(name, None) or not self._follow:
                     return
 
-    def _put(self, name: str, page: list[Logged] | None) -> bool:
+    def _put(self, name: str, page: list[_Line] | None) -> bool:
         """Returns False if the iteration is over."""
         while not self._is_over():
             try:

@@ -7,6 +7,7 @@ is read from some time before the period to some time after it.
 from __future__ import annotations
 
 import heapq
+import json
 import math
 import time
 from bisect import bisect_left, bisect_right, insort
@@ -131,20 +132,20 @@ class _Figures:
                     self._lost += each.entry.lost
 
     def add_pass(self, node: str, entry: MailLogEntry) -> None:
-        if entry.reason != "authenticated" and self._count(node, entry, "at_once"):  # That mail is outgoing.
+        if entry.reason != "authenticated" and self._count(node, entry.time, "at_once"):  # That mail is outgoing.
             is_undecided = entry.degraded and entry.action == PASSED
             self._reasons["training" if entry.seconds_left else "unavailable" if is_undecided else entry.reason] += 1
 
     def add_wait(self, wait: MailWait) -> None:
         if wait.has_passed:
-            if tally := self._count(wait.node, wait.first, "delayed"):
+            if tally := self._count(wait.node, wait.began, "delayed"):
                 tally.waits[wait.seconds] += 1
                 self._causes[wait.why] += 1
                 self._rank(self._longest, wait)
         elif self._now - wait.last < RETRY_HOURS * 3_600:
-            if self._count(wait.node, wait.first, "waiting"):
+            if self._count(wait.node, wait.began, "waiting"):
                 self._rank(self._waiting, wait)
-        elif self._count(wait.node, wait.first, "stopped"):
+        elif self._count(wait.node, wait.began, "stopped"):
             client = wait.origins[0]
             if client in self._stopped or len(self._stopped) < limits.REPORT_CLIENTS:
                 mails, attempts, _ = self._stopped.get(client, (0, 0, wait))
@@ -157,11 +158,11 @@ class _Figures:
         insort(ranking, wait, key=lambda each: (-each.seconds, not each.pool))
         del ranking[self._limit :]
 
-    def _count(self, node: str, first: MailLogEntry, outcome: Outcome) -> _Tally | None:
+    def _count(self, node: str, began: float, outcome: Outcome) -> _Tally | None:
         """The tally that has counted the mail; None if it is of another period."""
-        if not self._since <= first.time < self._until:
+        if not self._since <= began < self._until:
             return None
-        tally = self._tallies[node, int(first.time // _QUARTER)]
+        tally = self._tallies[node, int(began // _QUARTER)]
         tally.outcomes[outcome] += 1
         return tally
 
@@ -215,12 +216,12 @@ class _Figures:
 
 
 def _mail(wait: MailWait) -> FirstAttempt:
-    first = wait.first
+    client, name, sender, recipient = json.loads(wait.first)
     return {
         "node": wait.node,
-        "time": first.time,
-        "client": first.client,
-        "client_name": first.client_name,
-        "sender": first.sender,
-        "recipient": first.recipient,
+        "time": wait.began,
+        "client": client,
+        "client_name": name,
+        "sender": sender,
+        "recipient": recipient,
     }

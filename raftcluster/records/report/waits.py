@@ -11,9 +11,11 @@ whose retries the greylist did not recognise. So an attempt continues a wait wit
 
 from __future__ import annotations
 
+import json
+import sys
 from collections import OrderedDict
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from raftcluster import limits
@@ -34,7 +36,9 @@ class MailWait:
     """A deferred mail to one recipient."""
 
     node: str
-    first: MailLogEntry
+    began: float
+    first: str
+    """Client, its name, sender and recipient of the first attempt, as JSON: the whole entry would take a kilobyte."""
     pool: str
     """The organisation of the first client; empty unless that has a mail server's name."""
     last: float = 0.0
@@ -42,13 +46,13 @@ class MailWait:
     has_passed: bool = False
     why: str = "retry"
     """The worst cause of the wait's length: `retry` (none but the sender's schedule), `early`, `restarted`, `forgotten`, `unavailable`."""
-    origins: list[str] = field(default_factory=list)
+    origins: tuple[str, ...] = ()
     """The networks and pools that have tried; the first names the client."""
 
     @property
     def seconds(self) -> int:
         """From the first attempt to the last."""
-        return round(self.last - self.first.time)
+        return round(self.last - self.began)
 
     def add(self, entry: MailLogEntry, origins: list[str]) -> None:
         """Count an attempt. The last of its `origins` is its network."""
@@ -63,15 +67,15 @@ class MailWait:
                 self.why = "forgotten" if origins[-1] in self.origins else "restarted"
         self.attempts += 1
         self.last = max(self.last, entry.time)
-        self.origins = [*dict.fromkeys(self.origins + origins)][: limits.REPORT_ORIGINS]
+        self.origins = tuple(dict.fromkeys((*self.origins, *origins)))[: limits.REPORT_ORIGINS]
 
 
 class OpenWaits:
     """The mail that has not passed yet. Takes the greylist's entries in the order of time."""
 
     def __init__(self) -> None:
-        self._by_envelope: dict[tuple[bytes, bytes], list[MailWait]] = {}
-        self._by_age: OrderedDict[MailWait, tuple[bytes, bytes]] = OrderedDict()
+        self._by_envelope: dict[int, list[MailWait]] = {}
+        self._by_age: OrderedDict[MailWait, int] = OrderedDict()
         self.has_overflowed = False
 
     def __iter__(self) -> Iterator[MailWait]:
@@ -79,7 +83,7 @@ class OpenWaits:
 
     def add(self, node: str, entry: MailLogEntry) -> MailWait | None:
         """The wait that the entry begins, continues or ends; None for mail that passes at once."""
-        envelope = _envelope(entry)
+        envelope = hash(_envelope(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
         pool = pool_of(entry.client_name, entry.client)
@@ -88,7 +92,8 @@ class OpenWaits:
         if wait is not None:
             self._remove(wait)
         elif entry.action in DEFERRALS:
-            wait = MailWait(node, entry, pool)
+            first = json.dumps([entry.client, entry.client_name, entry.sender, entry.recipient])
+            wait = MailWait(sys.intern(node), entry.time, first, pool)
         else:
             return None
         wait.add(entry, origins)
