@@ -50,13 +50,18 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
 
 @greylist.command()
 def stats() -> None:
-    """Count triplets and verdicts, in the cluster and per node."""
+    """Count triplets and verdicts, in the cluster and per node.
+
+    The stored records are counted. Unlike `list`, that includes forgotten ones until they would have expired.
+    """
     output.result(
         control().greylist.stats(),
         lambda found: output.document(
             {**found, "nodes": [{"node": node, **counts} for node, counts in found["nodes"].items()]}
         ),
     )
+    if not output.is_json():
+        progress("records counts all that is stored: also forgotten triplets, until they would have expired")
 
 
 @greylist.command()
@@ -114,7 +119,7 @@ def list_(limit: int | None, **selection: Any) -> None:
             output.as_json(each)
     else:
         columns = ("network", "sender", "recipient", "first_ms", "last_ms", "expires_ms", "passed")
-        output.records(*columns)(list(islice(found, limit)))
+        output.long_records(columns, islice(found, limit))
 
 
 @greylist.command()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import chain, islice
 from typing import Any, TypeVar
 
 import click
@@ -43,12 +44,12 @@ def one_line(value: Any) -> str:
     return json.dumps(value, default=_from_bytes)
 
 
-def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> None:
-    """Print a table. Columns of numbers are aligned to the right."""
+def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
+    """Print a table. Columns of numbers are aligned to the right. `more` rows may follow over `_STYLED_ROWS` of them."""
     cells = [[text(cell) for cell in row] for row in rows]
     right = [bool(rows) and all(type(row[n]) in (int, float) for row in rows) for n in range(len(columns))]
     if len(rows) > _STYLED_ROWS:
-        _plain_table(columns, cells, right)
+        _plain_table(columns, cells, right, ([text(cell) for cell in row] for row in more))
         return
     try:  # imported here because it takes as long as all other imports together
         from rich.console import Console
@@ -73,6 +74,14 @@ def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
     return lambda rows: table(titles, [[_value(column, row.get(column)) for column in columns] for row in rows])
 
 
+def long_records(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> None:
+    """`records` for any number of rows, printed as they come. The first ones set the widths of the columns."""
+    titles = [_title(column) for column in columns]
+    values = ([_value(column, row.get(column)) for column in columns] for row in rows)
+    first = list(islice(values, _STYLED_ROWS + 1))
+    table(titles, first, more=values)
+
+
 def facts(values: Mapping[str, Cell]) -> None:
     """Print names and values, one pair per line."""
     shown = {_title(name): text(_value(name, value)) for name, value in values.items()}
@@ -95,6 +104,8 @@ def document(value: Mapping[str, Any]) -> None:
 
 def text(value: Cell) -> str:
     """The text of one cell."""
+    if type(value) is str and value.isprintable():
+        return value
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -140,9 +151,11 @@ def _value(name: str, value: Cell) -> Cell:
     return value
 
 
-def _plain_table(columns: Sequence[str], cells: Sequence[Sequence[str]], right: Sequence[bool]) -> None:
+def _plain_table(
+    columns: Sequence[str], cells: Sequence[Sequence[str]], right: Sequence[bool], more: Iterable[Sequence[str]] = ()
+) -> None:
     widths = [max([len(name), *(len(row[n]) for row in cells)]) for n, name in enumerate(columns)]
-    for row in [columns, *cells]:
+    for row in chain([columns], cells, more):
         padded = [each.rjust(w) if r else each.ljust(w) for each, w, r in zip(row, widths, right, strict=True)]
         click.echo("  ".join(padded).rstrip())
 

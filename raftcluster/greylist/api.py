@@ -397,7 +397,8 @@ class Greylist:
     def stats(self, *, consistency: Consistency = "local") -> dict[str, Value]:
         """Counts of the cluster since its creation, and of this node since its start.
 
-        Cluster: `records`, `clients` whose passes are counted, `allowed_clients`, and in `nodes` the checks of each node: deferred, passed,
+        Cluster: `records` that are stored, which includes forgotten ones until they would have expired, and expired ones for a while;
+        `clients` whose passes are counted, `allowed_clients`, and in `nodes` the checks of each node: deferred, passed,
         passed for the first time, passed because the client is allowed. Node: `alone` are its own records that are not merged yet;
         `degraded` verdicts were not decided by the cluster, `unshared` ones neither because `replicate` is off, `exempt` ones needed no
         look-up; these three are in no other count. `early` is always 0.
