@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import signal
-import sys
 from typing import Any
 
 import click
 
 import raftcluster
 from raftcluster.cli.common import Address, Duration, data_directory
+from raftcluster.cli.log_writer import LogWriter
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -69,8 +69,10 @@ def serve(
 
     At the start it prints the line for Postfix's main.cf. Before it stops, a leader transfers leadership.
     """
+    writer = LogWriter()
+    click.get_current_context().call_on_close(writer.close)
     logging.basicConfig(
-        level=log_level.upper(), stream=sys.stderr, format="%(asctime)s %(levelname)s %(name)s: %(message)s"
+        level=log_level.upper(), handlers=[writer], format="%(asctime)s %(levelname)s %(name)s: %(message)s"
     )
     if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)

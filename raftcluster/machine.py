@@ -19,6 +19,9 @@ from typing import Protocol, runtime_checkable
 
 from raftcluster.codec import Value
 
+REQUIRED = ("name", "schema", "tables", "apply")
+"""The parts of a `StateMachine` that are not optional."""
+
 
 class ReadTables(Protocol):
     """One machine's tables, for reading. Valid only during the call that they are passed to."""
@@ -67,7 +70,7 @@ class StateMachine(Protocol):
         """
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Do bounded background work, such as expiry. Called once after the commands of each log entry."""
+        """Optional: do bounded background work, such as expiry. Called once after the commands of each log entry."""
 
 
 @runtime_checkable

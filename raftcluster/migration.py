@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.machine import StateMachine
+from raftcluster.machine import REQUIRED, StateMachine
 
 FEATURE: Final = "raftcluster.migrations"
 """A program must support this feature in a cluster that has had a migration."""
@@ -38,7 +38,8 @@ class Migration:
     def __post_init__(self) -> None:
         old, new = self.old, self.new
         given: list[object] = [each for each in (old, new) if each is not None]
-        if not given or not all(isinstance(each, StateMachine) and not isinstance(each, type) for each in given):
+        has_parts = all(hasattr(each, name) for each in given for name in REQUIRED)
+        if not given or not has_parts or any(isinstance(each, type) for each in given):
             raise Rejected(
                 "a migration needs an instance of a state machine as old, as new, or as both",
                 subject="machines",

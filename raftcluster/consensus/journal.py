@@ -193,8 +193,11 @@ class Journal:
 
     def latency(self) -> float:
         """Seconds that the slowest recent or outstanding ticket has taken."""
-        outstanding = self._now() - self._tickets[0][2] if self._tickets else 0.0
-        return max(max(self._latencies), outstanding)
+        return max(max(self._latencies), self.waiting())
+
+    def waiting(self) -> float:
+        """Seconds for which the oldest outstanding ticket has waited."""
+        return self._now() - self._tickets[0][2] if self._tickets else 0.0
 
     def _lower(self, index: int) -> None:
         self.durable_index = min(self.durable_index, index)

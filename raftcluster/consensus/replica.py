@@ -461,6 +461,11 @@ class Replica:
         leader = self.engine.leader
         return leader is not None and (leader == self.me or leader in self.guard.linked)
 
+    @property
+    def is_fetching(self) -> bool:
+        """True while a snapshot is on its way to this node."""
+        return self._fetching
+
     def caught_up(self, peer: str) -> bool:
         """At the leader: true if `peer`'s log holds all that is committed."""
         match = self.engine.match_index(peer)

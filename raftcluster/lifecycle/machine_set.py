@@ -19,7 +19,8 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.lifecycle.builtin_machines import all_machines, schemas
-from raftcluster.machine import StateMachine
+from raftcluster.lifecycle.machine_watch import MachineWatch, WatchedMachine
+from raftcluster.machine import REQUIRED, StateMachine
 from raftcluster.membership.tables import FACTS, ClusterTables
 from raftcluster.migration import Migration, is_migration, schemas_after, targets
 from raftcluster.storage.ports import check_table
@@ -33,6 +34,9 @@ class MachineSet:
         """Raises `Rejected` for a name that is used twice, or an invalid name of a table."""
         embedders = _checked(embedders)
         self._given: list[StateMachine | Migration] = [*all_machines(), *embedders]
+        self.embedded = {each.name for each in embedders}
+        """The names of the embedder's machines, which run under `watch`."""
+        self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
         self.features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
@@ -54,7 +58,8 @@ class MachineSet:
             (each.new if each.feature in enabled else each.old) if isinstance(each, Migration) else each
             for each in self._given
         )
-        return [each for each in chosen if each is not None]
+        machines = [each for each in chosen if each is not None]
+        return [WatchedMachine(each, self.watch) if each.name in self.embedded else each for each in machines]
 
     def schemas(self, enabled: Collection[str] = ()) -> dict[str, int]:
         """Name -> schema of the running machines."""
@@ -149,7 +154,7 @@ def _checked(machines: object) -> list[Any]:
             continue
         if inspect.isclass(each) and inspect.isfunction(inspect.getattr_static(each, "apply", None)):
             raise invalid("machines", [each], f"give an instance: {each.__name__}()")
-        if missing := [name for name in ("name", "schema", "tables", "apply") if not hasattr(each, name)]:
+        if missing := [name for name in REQUIRED if not hasattr(each, name)]:
             raise invalid("machines", [each], f"a state machine needs {', '.join(missing)}")
         if isinstance(tables := getattr(each, "tables", ()), str) and len(tables) > 1:
             raise invalid("tables", tables, f"give a list: [{tables!r}]")

@@ -24,6 +24,9 @@ from raftcluster.native import FieldsInC, in_c
 from raftcluster.records.maillog.entry import cut
 from raftcluster.status import Deferral, Rates, WaitingRow
 
+_BY_RECORD = ("new", "early", "waited", "known")
+"""Reasons that show that the cluster works. Exempt mail passes without it."""
+
 
 class LatestChecks(TypedDict):
     """The checks that a node remembers."""
@@ -66,6 +69,14 @@ class Activity(FieldsInC["Activity"]):
         """(action, reason, degraded) -> checks since the start."""
         with self._lock:
             return dict(self._counts)
+
+    def decided(self) -> tuple[int, int]:
+        """The checks since the start that the tables have decided, and those that were answered without the cluster."""
+        counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]
+        return (
+            sum(count for reason, degraded, count in counts if not degraded and reason in _BY_RECORD),
+            sum(count for reason, degraded, count in counts if degraded and reason != Rejected.code),
+        )
 
     def rates(self) -> Rates:
         """The `checks` and `deferrals` in each of the last complete seconds, oldest first."""

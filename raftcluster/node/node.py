@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
+from functools import partial
 from random import Random
 from typing import Any, TypedDict, TypeVar, Unpack
 
@@ -64,6 +65,7 @@ from raftcluster.membership.tombstone import Archive
 from raftcluster.migration import Migration, is_migration
 from raftcluster.node import startup
 from raftcluster.node.activity import Activity
+from raftcluster.node.alarms.disk_watch import DiskReading, DiskWatch
 from raftcluster.node.alarms.monitor import AlarmMonitor
 from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.arbiter import ARBITER, Arbiter, arbiter_hello, arbiters
@@ -103,6 +105,7 @@ ClosableT = TypeVar("ClosableT", DataDirectory, Recorder, LogStore, LmdbTableSto
 
 READY_SECONDS = 30.0
 SPOOL = "snapshot.part"
+TRAINING = "greylisting is in training, so all mail passes (raftcluster greylist settings training=false)"
 
 
 class NodeSettings(TypedDict, total=False):
@@ -321,7 +324,8 @@ class Node:
 
             # The monitor shares the alarms of all these parts with the other members.
             witness = self._exclusions.witness
-            sampler = NodeSampler(host, witness, mesh, directory.path, self._troubles)
+            self.disk, self._maillog_status = DiskWatch(directory.path / "LOCK"), DiskReading(self.maillog.status)
+            sampler = NodeSampler(host, witness, mesh, self.disk, self.activity, self._troubles)
             self._monitor = AlarmMonitor(
                 host, witness, sampler, directory, facts, self.notifications, self._auditor.post, alarm_command
             )
@@ -359,7 +363,7 @@ class Node:
             self._lab = LabSetting(self.greylist, facts)
             self._start(Arbiter(host, mesh, facts), self.backups, self._lab)
 
-            self._start(self._monitor)
+            self._start(self.disk, self._monitor)
 
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):
@@ -542,6 +546,8 @@ class Node:
         `consistency`: `local` (what this node has applied), `linearizable` (all that was acknowledged anywhere before), or a
         number of seconds that the state may be old.
         """
+        if isinstance(machine, str) and machine in self._machines.embedded:
+            read = partial(self._machines.watch.run, machine, "query", read)
         return self._runtime.query(machine, read, consistency=consistency, deadline=deadline)
 
     aquery = twin(query)
@@ -586,6 +592,14 @@ class Node:
 
     def status(self) -> NodeStatus:
         """This node's view of itself and of the cluster, as plain values. Times in seconds, cluster time in milliseconds."""
+        try:
+            return self._status()
+        except Unavailable as error:
+            if holdup := self._machines.watch.holdup():
+                raise Unavailable(holdup, subject=self.name, remedy="correct it in the embedding program") from error
+            raise
+
+    def _status(self) -> NodeStatus:
         # One call for all tables: waking the tick thread costs more than these reads.
         own, match, revision, applied, warnings, members = self._runtime.call(
             lambda replica: (
@@ -608,7 +622,7 @@ class Node:
             "warnings": warnings,
             "cluster": self.facts["cluster"],
             "schemas": self.schemas(),
-            "maillog": self.maillog.status(),
+            "maillog": self._maillog_status.get(),
             "arbiters": sorted(names.get(each, each) for each in arbiters(self.mesh, self.facts)),
             **self._monitor.status(),
             **firewall,
@@ -616,13 +630,17 @@ class Node:
         }
 
     def _troubles(self) -> dict[str, str]:
-        """The alarms of the node's parts: code -> text."""
-        alarms = {**self._alarms, **self._runtime.call(lambda _: self._exclusions.alarms())}
+        """The alarms of the node's parts: code -> text. Tick thread, so none of them may wait."""
+        alarms = self._alarms | self._exclusions.alarms()
+        if self.greylist.settings().training:
+            alarms["training"] = TRAINING
         for troubles in (
             self._reconciler.troubles,
             self._inquiry.troubles,
             self.maillog.troubles,
             self.backups.troubles,
+            self.config.troubles,
+            self._machines.watch.troubles,
         ):
             alarms |= troubles()
         return alarms if self._firewall is None else alarms | self._firewall.troubles()

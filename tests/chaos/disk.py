@@ -221,6 +221,10 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
         os.mkdir(self._real(path), mode)
         self._change("make", path)
 
+    def mknod(self, path: str, mode: int, dev: int) -> None:
+        os.mknod(self._real(path), mode, dev)  # a socket
+        self._change("make", path)
+
     def rmdir(self, path: str) -> None:
         with os.scandir(self._real(path)) as entries:
             if any(entries):

@@ -6,7 +6,8 @@ import json
 import shutil
 import subprocess
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +77,34 @@ class FaultyVolume(Volume):
             self.empty()
             shutil.copytree(self._backing, self._backing.with_suffix(".kept"))  # for whoever looks into a failure
             umount(self._backing)
+
+
+class LoopVolume(Volume):
+    """A small ext4 file system of its own, which can be frozen."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(root)
+        self._image = root.with_name(f"{root.name}.image")
+        with self._image.open("xb") as image:
+            image.truncate(2**30)
+        subprocess.run(["mkfs.ext4", "-q", str(self._image)], check=True, timeout=MOUNT_SECONDS)
+        mount("-o", "loop", str(self._image), str(root))
+        (root / "lost+found").rmdir()
+        root.chmod(0o700)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Every write waits meanwhile."""
+        assert self.path.is_mount(), "only this volume may be frozen, never the file system around it"
+        try:
+            subprocess.run(["fsfreeze", "--freeze", str(self.path)], check=True, timeout=MOUNT_SECONDS)
+            yield
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", str(self.path)], check=True, timeout=MOUNT_SECONDS)
+
+    def close(self) -> None:
+        umount(self.path)
+        self._image.unlink()
 
 
 def mount(*arguments: str) -> None:

@@ -24,6 +24,8 @@ FULL = {"troubles": {"storage": "full: no space"}}
 class World:
     def __init__(self, seed=0, commands="abc", older=""):
         self.now, self.chance, self.commands, self.older = 0.0, random.Random(seed), commands, older
+        self.mute = set()
+        """Links that are up, but carry nothing from the first node to the second."""
         self.trackers, self.up, self.cut, self.faults = {}, set(), set(), {}
         for node in NAMES:
             self.start(node)
@@ -50,7 +52,8 @@ class World:
                 for peer in links.keys() - older:
                     message = unpack(pack(self.trackers[node].message(peer)))
                     messages.check(message, 0)
-                    self.trackers[peer].receive(self.now, message)
+                    if node + peer not in self.mute:
+                        self.trackers[peer].receive(self.now, message)
         return sorted(found)
 
     def text(self, node):
@@ -135,6 +138,73 @@ def test_a_broken_link_is_no_dead_member():
     assert world.run(10) == ["-link-down mx1 and mx2"]
 
 
+def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
+    world = World()
+    world.faults["a"] = {"disk_wait": 3.0}
+    assert world.run(60) == []
+    world.faults["a"] = {"disk_wait": limits.DISK_HANG_SECONDS}
+    assert world.run(2) == ["+storage mx1"] and world.by == {"b"}
+    assert all("the disk of mx1 hangs" in world.text(node) for node in NAMES)
+
+
+def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
+    world = World()
+    world.cut, world.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
+    assert world.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
+    for text in map(world.text, NAMES):
+        assert "mend its link to mx1" in text and "raftcluster transfer mx2" in text and "recover" not in text
+
+
+@pytest.mark.parametrize(("rate", "words"), [(1, "mx3 is catching up"), (0, "mx3 is not receiving")])
+def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, words):
+    world, found = World(), []
+    world.mute = {"ac"}
+    for step in range(60):
+        world.faults["a"] = {"commit_index": 1000, "indexes": {"a": 1000, "b": 1000, "c": rate * step}}
+        world.faults["c"] = {"leader": "a" if step % 8 == 0 else None}
+        found += world.run(0.5)
+    assert found == ["+catching-up mx3"] and all(words in world.text(node) for node in NAMES)
+    world.faults.clear()
+    assert world.run(10) == ["-catching-up mx3"]
+
+
+def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
+    world = World()
+    world.mute = {"ac", "bc"}
+    for _ in range(5):
+        world.cut = set()
+        world.run(8)
+        world.cut = {"ac", "bc"}
+        world.run(1)
+        assert "mx3 is not receiving from" in world.text("c") and "quorum" not in world.text("c")
+
+
+def test_a_member_that_trails_a_little_under_load_is_no_alarm():
+    world = World()
+    for index in range(1000, 100_000, 1000):
+        world.faults["a"] = {"commit_index": index, "indexes": {"a": index, "c": max(0, index - 4000)}}
+        assert world.run(0.5) == []
+
+
+@pytest.mark.parametrize("pause", [0.5, 120])
+def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_cause(pause):
+    world, counts = World(), [0, 0]
+
+    def checks(seconds, steps, *, degraded):
+        found = []
+        for _ in range(steps):
+            counts[degraded] += 1
+            world.faults["b"] = {"checks": tuple(counts)}
+            found += world.run(seconds)
+        return found
+
+    assert checks(0.5, 8, degraded=True) + checks(0.5, 1, degraded=False) == [], "a change of the leader"
+    assert checks(pause, 2, degraded=True) + checks(3, 3, degraded=True) == ["+degraded mx2"]
+    assert all("mx2 has answered 5 checks" in world.text(node) for node in NAMES)
+    assert checks(5, 1, degraded=False) == ["-degraded mx2"]
+    assert checks(3, 3, degraded=True) + world.run(40) == ["+degraded mx2", "-degraded mx2"], "no checks come"
+
+
 def test_a_link_that_flaps_is_one_alarm():
     world, found = World(), []
     for _ in range(40):
@@ -147,6 +217,7 @@ def test_a_link_that_flaps_is_one_alarm():
     ("fault", "title", "words"),
     [
         ({"disk": ("/data", 50 * limits.MIB, limits.GIB)}, "disk-low mx2", "50 MiB left for /data"),
+        ({"troubles": {"config": "not applied"}}, "config mx2", "on mx2: not applied"),
         ({"certificate_days": 20}, "certificate-expiring", "expire in 20 days"),
         ({"skews": {"c": -9.0, "a": 0.1}}, "clock mx3", "mx3 is -9.0 s off"),
         ({"unresolved": {"q.invalid": "mx3"}}, "lookup mx2", "q.invalid of member mx3"),

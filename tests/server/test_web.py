@@ -141,6 +141,10 @@ def test_idle_clients_do_not_lock_out_a_probe(web: WebClient) -> None:
     [
         ({"storage": "full"}, "storage full"),
         ({"commit_index": 10**6}, "catching up"),
+        ({"cluster_alarms": [{"code": "catching-up", "subject": "mx0"}]}, "catching up"),
+        ({"cluster_alarms": [{"code": "storage", "subject": "mx0"}]}, "the disk does not take writes"),
+        ({"cluster_alarms": [{"code": "storage", "subject": "mx1"}]}, ""),
+        ({"cluster_alarms": [{"code": "no-quorum", "subject": ""}]}, "no quorum"),
         ({"arbiters": ["mx0"]}, "an arbiter takes no checks"),
         ({"starting": True}, "starting"),
         ({"failure": "/private/path"}, "the node has failed"),

@@ -227,6 +227,10 @@ class Config:
 
     areports = twin(reports)
 
+    def troubles(self) -> dict[str, str]:
+        """The alarm of this node about a function of `apply` that fails."""
+        return self._reconciler.troubles()
+
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         """The newest `limit` changes of keys with `prefix`, newest first; with `before` only those of earlier revisions. The last
         revision's changes are complete, so there may be more."""

@@ -105,6 +105,12 @@ class ConfigReconciler:
             self._targets.append(_Target(prefix, apply))
         self._wake.set()
 
+    def troubles(self) -> dict[str, str]:
+        """Alarms by code."""
+        problems = "; ".join(each.problem for each in list(self._targets) if each.problem)
+        text = f"the configuration is not applied: {problems} (correct the value or the cause; it is tried again)"
+        return {"config": text} if problems else {}
+
     def wake(self) -> None:
         """The configuration has changed. Never waits."""
         self._wake.set()

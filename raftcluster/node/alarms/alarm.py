@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from raftcluster.status import AlarmRow
 
 CRITICAL: Final = frozenset(
-    {"no-quorum", "alone", "storage", "certificate-expired", "forked", "tables-differ", "recovered"}
+    "no-quorum no-leader degraded alone storage certificate-expired forked tables-differ recovered".split()
 )
 """Codes that mean that a node cannot decide with the cluster, or decides by other data. All others are warnings."""
 

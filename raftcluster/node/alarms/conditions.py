@@ -10,11 +10,12 @@ from raftcluster import limits
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 
 SHARED: Final = frozenset(
-    {"rolled-back", "diverged", "forked", "tables-differ", "recovered", "endorsements", "destroy-waits"}
+    "rolled-back diverged forked tables-differ recovered endorsements destroy-waits machine training".split()
 )
 """Codes of the node's parts that concern the cluster: several nodes find them, and they are one alarm."""
 MEASURED: Final = frozenset(
     "member-down no-quorum disk-low certificate-expiring clock lookup link-down link-slow link-unstable".split()
+    + "storage no-leader catching-up not-receiving degraded".split()
 )
 """Codes that come from this file, not from the node's parts."""
 
@@ -53,6 +54,15 @@ class NodeSample:
     certificate_days: float | None = None
     disk: tuple[str, int, int] | None = None
     """The data directory, and the free and the total bytes of its file system."""
+    disk_wait: float = 0.0
+    """Seconds for which the disk has not answered a call."""
+    commit_index: int = 0
+    indexes: Mapping[str, int] = field(default_factory=dict)
+    """The last entry that this node has applied, and at the leader the last one that each peer has stored."""
+    is_fetching: bool = False
+    """A snapshot is on its way to this node."""
+    checks: tuple[int, int] = (0, 0)
+    """Those since the start that the cluster has decided, and those that were answered without it."""
 
 
 def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondition]:
@@ -60,13 +70,18 @@ def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondit
     me = sample.name
     for code, text in sample.troubles.items():
         if code in SHARED:
-            yield AlarmCondition(ClusterAlarm(code, "", f"seen by {me}: {text}"))
+            yield AlarmCondition(ClusterAlarm(code, "", text if code == "training" else f"seen by {me}: {text}"))
         elif code == "storage":
             remedy = "free disk space there; the node then resumes by itself"
             cause = text.removesuffix(" (free disk space)")
             yield AlarmCondition(ClusterAlarm(code, me, f"the storage of {me} is {cause}", remedy))
-        elif code != "alone" or not sample.names:  # For a member, `no-quorum` has said the same.
+        elif code != "alone" or not sample.names:  # For a member, `no-quorum` or `no-leader` has said it.
             yield AlarmCondition(ClusterAlarm(code, me, f"on {me}: {text}"))
+    if sample.disk_wait >= limits.DISK_HANG_SECONDS and "storage" not in sample.troubles:
+        # The code is that of a full disk, because members of all versions must count this one out alike.
+        text = f"the disk of {me} hangs: a write has not returned for {sample.disk_wait:.0f} s"
+        remedy = "see dmesg there, and whether the file system is frozen; the node resumes when the disk answers"
+        yield AlarmCondition(ClusterAlarm("storage", me, text, remedy), 0)
     if sample.disk is not None:
         path, free, total = sample.disk
         # It ends at a higher mark than it begins, so that a log that grows and is cut does not repeat it.
@@ -108,20 +123,63 @@ def of_link(sample: NodeSample, peer: str, losses: int) -> Iterator[AlarmConditi
         yield AlarmCondition(ClusterAlarm("link-unstable", ends, text, remedy), linger=limits.ALARM_SLOW_SECONDS)
 
 
+def of_leader(sample: NodeSample, relays: Collection[str]) -> AlarmCondition:
+    """A node without a leader, though a majority runs. `relays` are the members that have links to all."""
+    me = sample.name
+    unlinked = sorted(name for member, name in sample.names.items() if name != me and member not in sample.links)
+    text = f"{me} reaches no leader, though a majority of the voters runs; its mail is answered as on_unavailable says"
+    remedy = f"mend its link to {', '.join(unlinked)}" if unlinked else "check the network, the disks and the load"
+    if unlinked and relays:
+        remedy += f"; until then, on another member: raftcluster transfer {min(sample.names[each] for each in relays)}"
+    return AlarmCondition(ClusterAlarm("no-leader", me, text, remedy), limits.DOWN_SECONDS)
+
+
+def of_lag(sample: NodeSample, member: str, *, is_advancing: bool) -> AlarmCondition:
+    """A member that lacks what has long been committed."""
+    name, entries = sample.names[member], sample.commit_index - sample.indexes[member]
+    if name == sample.name and sample.is_fetching:
+        text = f"{name} is catching up: it fetches a copy of the tables"
+    elif is_advancing:
+        text = f"{name} is catching up: it lacks {entries} log entries"
+    else:
+        text = f"{name} is not receiving or not applying the log: it lacks {entries} entries"
+    remedy = "its checks do without the cluster meanwhile; if that lasts, check its line (rate, MTU), disk and load"
+    return AlarmCondition(ClusterAlarm("catching-up", name, text, remedy), limits.DOWN_SECONDS)
+
+
+def of_silence(sample: NodeSample, peer: str) -> AlarmCondition:
+    """A member that has a link, over which its reports do not arrive."""
+    text = f"{sample.name} is not receiving from {sample.names[peer]} in time, though they have a link"
+    remedy = "check the line between them: it is too slow, or drops large packets (MTU)"
+    return AlarmCondition(ClusterAlarm("not-receiving", sample.name, text, remedy))
+
+
+def of_checks(sample: NodeSample, count: int, seconds: float) -> AlarmCondition:
+    """A node that keeps answering without the cluster, for a cause that no other alarm has."""
+    text = f"{sample.name} has answered {count} checks in {seconds:.0f} s without the cluster, as on_unavailable says"
+    remedy = "its checks are not decided in time: see the other alarms, its log, and the members' disks and load"
+    return AlarmCondition(ClusterAlarm("degraded", sample.name, text, remedy), 0)
+
+
+def spare_voters(sample: NodeSample, lost: Collection[str]) -> int:
+    """The voters beyond the quorum; negative without one."""
+    return sum(each not in lost for each in sample.voters) - (len(sample.voters) // 2 + 1)
+
+
 def of_quorum(sample: NodeSample, down: Collection[str], full: Collection[str]) -> Iterator[AlarmCondition]:
-    """Members that are down, and a lost quorum. `full` are the members without disk space."""
+    """Members that are down, and a lost quorum. `full` are the members that cannot write."""
     names, voters = sample.names, len(sample.voters)
-    working = sum(each not in down and each not in full for each in sample.voters)
-    spare = working - (voters // 2 + 1)
+    spare = spare_voters(sample, [*down, *full])
+    working = spare + voters // 2 + 1
     outlook = f"{spare} more may fail" if spare > 0 else "no quorum" if spare else "the next failure ends the quorum"
     for member in down:
         name, address = names[member], sample.addresses.get(member, "its address")
         text = f"{name} is down or unreachable; {working} of {voters} voters left, {outlook}"
         remedy = f"start it, or check the way to {address}; if it is gone for good: raftcluster members remove {name}"
         yield AlarmCondition(ClusterAlarm("member-down", name, text, remedy), 0, 0)
-    if names and (spare < 0 or sample.leader is None):
-        causes = [f"{names[each]} is down" for each in down] + [f"the disk of {names[each]} is full" for each in full]
-        cause = ", ".join(sorted(causes)) or f"{sample.name} reaches no leader"
+    if names and spare < 0:
+        causes = [f"{names[each]} is down" for each in down]
+        cause = ", ".join(sorted(causes + [f"the disk of {names[each]} is full or hangs" for each in full]))
         text = f"no quorum: {cause}; changes fail, and mail is answered as on_unavailable says"
         remedy = "bring a majority of the voters back; if it is gone for good: raftcluster recover"
-        yield AlarmCondition(ClusterAlarm("no-quorum", "", text, remedy), 0 if spare < 0 else limits.DOWN_SECONDS)
+        yield AlarmCondition(ClusterAlarm("no-quorum", "", text, remedy), 0)

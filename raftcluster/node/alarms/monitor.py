@@ -94,8 +94,14 @@ class AlarmMonitor:
         for each in sorted(self._tracker.own):
             if each.code in conditions.MEASURED:
                 texts.setdefault(each.code, []).append(str(each))
+        alarms = {code: "; ".join(each) for code, each in texts.items()} | dict(sample.troubles)
+        if alarms.keys() & {
+            "no-leader",
+            "catching-up",
+        }:  # A majority is heard, so the advice for its loss would mislead.
+            alarms.pop("alone", None)
         found: AlarmStatus = {
-            "alarms": {code: "; ".join(each) for code, each in texts.items()} | dict(sample.troubles),
+            "alarms": alarms,
             "cluster_alarms": [each.to_value() for each in sorted(self._tracker.alarms.values())],
             "disk_free_bytes": None if sample.disk is None else sample.disk[1],
         }
@@ -110,7 +116,7 @@ class AlarmMonitor:
     def _run(self) -> None:
         while not self._closed.wait(STEP_SECONDS):
             try:
-                self._step(self._sampler.sample())
+                self._step(self._sampler.sample(limits.DOWN_SECONDS))
             except RaftclusterError as error:  # The tick thread is late, or has failed: the peers then raise the alarm.
                 log.debug("alarms postponed: %s", error)
             except Exception:  # No other part would report that this thread has ended.

@@ -1,51 +1,54 @@
-"""Measures what `conditions` judges: members, links, certificates, disk space and name look-ups."""
+"""Measures what `conditions` judges: members, links, the log, checks, certificates, the disk and name look-ups."""
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from pathlib import Path
 
 from raftcluster import limits
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.witness import Witness
 from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.node.activity import Activity
 from raftcluster.node.alarms.conditions import NodeSample
+from raftcluster.node.alarms.disk_watch import DiskWatch
+from raftcluster.node.status import match_indexes
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import validity
 from raftcluster.transport.mesh import Mesh
 
 
 class NodeSampler:
-    """Thread: any but the tick thread."""
+    """Thread: any but the tick thread. Nothing here waits for the disk."""
 
     def __init__(
-        self, host: Runtime, witness: Witness, mesh: Mesh, path: Path, troubles: Callable[[], Mapping[str, str]]
+        self,
+        host: Runtime,
+        witness: Witness,
+        mesh: Mesh,
+        disk: DiskWatch,
+        activity: Activity,
+        troubles: Callable[[], Mapping[str, str]],
     ) -> None:
-        """`troubles` returns the alarms of the node's parts."""
-        self._host, self._witness, self._mesh, self._path, self._troubles = host, witness, mesh, path, troubles
+        """`troubles` returns the alarms of the node's parts, on the tick thread."""
+        self._host, self._witness, self._mesh, self._troubles = host, witness, mesh, troubles
+        self._disk, self._activity = disk, activity
         self._view: ClusterView | None = None
         self._expiry = (0, 0.0)
         """A generation, and the end of its first certificate to expire."""
         self._unresolved: dict[str, str] = {}
 
-    def sample(self) -> NodeSample:
+    def sample(self, deadline: float = 0.0) -> NodeSample:
         """The present state. Raises `Unavailable`, or the error of a failed node."""
-        sample, view = self._host.call(self._read)
-        sample = replace(sample, troubles=self._troubles())
+        sample, view = self._host.call(self._read, deadline=deadline or limits.CALL_SECONDS)
         if view.active is not None:
             if self._expiry[0] != view.active.number:
                 end = min(validity(pem)[1] for pem in view.active.certificates.values())
                 self._expiry = (view.active.number, end.timestamp())
             sample = replace(sample, certificate_days=self._expiry[1] // 86_400 - time.time() // 86_400)
-        try:
-            usage = shutil.disk_usage(self._path)
-        except OSError:  # The stores report a disk that fails.
-            return sample
-        return replace(sample, disk=(str(self._path), usage.free, usage.total))
+        return replace(sample, disk=self._disk.space, checks=self._activity.decided())
 
     def look_up(self) -> None:
         """Resolve the peers' host names: a link that is up hides a name that is gone. Blocks while name servers answer."""
@@ -75,4 +78,9 @@ class NodeSampler:
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
             unresolved=self._unresolved,
+            troubles=self._troubles(),
+            disk_wait=max(self._disk.waiting(), replica.journal.waiting() if replica.health == "ok" else 0.0),
+            commit_index=replica.engine.commit_index,
+            indexes={**match_indexes(replica), replica.me: replica.engine.applied},
+            is_fetching=replica.is_fetching,
         ), view

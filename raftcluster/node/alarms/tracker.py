@@ -2,8 +2,8 @@
 
 Alarms matter most when the log cannot be written, so members exchange *reports* over their links instead:
 
-1. A report has the alarms that its sender has found. It is passed on to peers that have no link to the sender.
-2. A member without a report for `DOWN_SECONDS` is down. The alarms about it stay as they are until it returns.
+1. A report has the alarms that its sender has found. It is passed on to peers that do not hear the sender.
+2. A member without a report for `DOWN_SECONDS` is down, unless it has a link. The alarms about it stay as they are until it returns.
 3. Each report names the *announcer*: of the members that are up, one with an alarm command and disk space, then the lowest id.
 4. A node announces only while all members that are up name it and have its ledger. So it knows what its predecessor has announced.
 
@@ -12,7 +12,7 @@ Each side of a partition has its own announcer, because neither can know that th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from raftcluster import limits
@@ -20,11 +20,13 @@ from raftcluster.node.alarms import conditions
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.conditions import AlarmCondition, NodeSample
 from raftcluster.node.alarms.ledger import AlarmChange, AlarmLedger
+from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 
 class _Report(NamedTuple):
     alarms: list[list[str]]
     links: list[str]
+    """The peers whose reports reach the sender over their link."""
     has_command: bool
     announcer: str
     """Empty while the sender is joining."""
@@ -73,13 +75,20 @@ class AlarmTracker:
         self._reports: dict[str, _Report] = {}
         self._heard: dict[str, float] = {}
         """Member -> its last sign of life, or the time since which one is awaited."""
+        self._direct: dict[str, float] = {}
+        """Peer -> its last message, or the beginning of its link."""
+        self._linked: dict[str, float] = {}
+        """Peer -> the last step at which it had a link."""
         self._losses: dict[str, list[float]] = {}
+        self._log, self._checks = LogHistory(), CheckHistory()
         # The node's parts need a moment to find their troubles again.
         mine = [each for each in self.alarms.values() if each.subject == name and each.code != "member-down"]
         self._reported, self._derived = _Debouncer(mine, now + limits.ALARM_HOLD_SECONDS), _Debouncer()
 
     def receive(self, now: float, message: Mapping[str, Any]) -> None:
         """Take a peer's checked `message`."""
+        for member, *_ in message["reports"][:1]:  # The sender's own is the first.
+            self._direct[member] = now
         for member, age, *fields in message["reports"]:
             if member != self._me and (member not in self._reports or now - age >= self._heard[member]):
                 self._reports[member] = _Report(*fields)
@@ -99,18 +108,25 @@ class AlarmTracker:
 
     def step(self, now: float, sample: NodeSample) -> list[AlarmChange]:
         """Update the alarms and the report. Returns the changes that this node has to announce."""
-        peers = sample.names.keys() - {self._me}
-        down = self._find_down(now, sample, peers)
+        peers, before = sample.names.keys() - {self._me}, self._now
+        unheard = self._find_unheard(now, sample, peers)
+        self._note_links(sample, before)
+        # The link of a dead member ends before its reports are overdue. One that comes later shows that it runs.
+        slow = {each for each in unheard if self._was_linked(each, self._heard[each] + limits.DOWN_SECONDS)}
+        down = unheard - slow
+        reports = {each: self._reports[each] for each in sorted(peers - unheard) if each in self._reports}
         found = list(conditions.of_node(sample, self.alarms))
-        for peer in sorted(peers - down):
-            found += conditions.of_link(sample, peer, self._count_losses(sample, peer))
-        reported = self._reported.step(now, found, self.alarms)
-        self.report = self.report._replace(alarms=[list(each) for each in reported], links=sorted(sample.links))
-        reports = {each: self._reports[each] for each in sorted(peers - down) if each in self._reports}
         reports[self._me] = self.report
+        full = [each for each in sample.names if each in reports and reports[each].is_full]
+        for peer in sorted(peers - unheard):
+            found += conditions.of_link(sample, peer, self._count_losses(sample, peer, before))
+        found += [conditions.of_silence(sample, peer) for peer in sorted(slow)]
+        found += self._find_progress(sample, reports, down, full)
+        reported = self._reported.step(now, found, self.alarms)
+        heard = [each for each in sorted(sample.links) if now - self._direct[each] < limits.ALARM_STALL_SECONDS]
+        self.report = reports[self._me] = self.report._replace(alarms=[list(each) for each in reported], links=heard)
 
         # Every node derives these from the reports. Passed on, they would be out of date when a partition heals.
-        full = [each for each in sample.names if each in reports and reports[each].is_full]
         derived = self._derived.step(now, conditions.of_quorum(sample, down, full), self.alarms)
         self.own = reported + derived
         everywhere = [ClusterAlarm(*row) for report in reports.values() for row in report.alarms] + derived
@@ -122,26 +138,59 @@ class AlarmTracker:
             announcer=announcer if sample.names else "", digest=self.ledger.digest
         )
         votes = {(each.announcer, each.digest) for each in reports.values() if each.announcer}
-        if votes != {(self._me, self.ledger.digest)} or not silent <= down:
+        if votes != {(self._me, self.ledger.digest)} or not silent <= unheard:
             return []
         return self._announce()
 
-    def _find_down(self, now: float, sample: NodeSample, peers: set[str]) -> set[str]:
+    def _note_links(self, sample: NodeSample, before: float) -> None:
+        self._direct = {each: self._direct.get(each, self._now) for each in sample.links}
+        recent = {each: at for each, at in self._linked.items() if before - at < limits.DOWN_SECONDS}
+        self._linked = recent | dict.fromkeys(sample.links, self._now)
+
+    def _was_linked(self, peer: str, since: float) -> bool:
+        """True if there has lately been a link, after `since`. One that drops large packets keeps ending."""
+        return peer in self._linked and self._linked[peer] >= since
+
+    def _find_progress(
+        self, sample: NodeSample, reports: Mapping[str, _Report], down: set[str], full: list[str]
+    ) -> Iterator[AlarmCondition]:
+        """The conditions of the log and of checks, where a lost quorum or a disk does not explain them."""
+        me, now = self._me, self._now
+        behind, series = self._log.step(now, sample), self._checks.step(now, sample.checks)
+        if not sample.names or conditions.spare_voters(sample, [*down, *full]) < 0:
+            self._checks.clear()
+            return
+        if sample.is_fetching:
+            behind[me] = True
+        for member in sorted(behind.keys() & sample.names.keys() - {*down, *full}):
+            own = [row[:2] for row in reports[member].alarms] if member != me and member in reports else []
+            if member in (me, *self._linked) and ["catching-up", sample.names[member]] not in own:
+                yield conditions.of_lag(sample, member, is_advancing=behind[member])
+        if sample.leader is None and ("catching-up", sample.name) not in self.alarms:
+            voters = set(sample.voters)
+            relays = [each for each in voters & reports.keys() if voters <= {each, *reports[each].links}]
+            yield conditions.of_leader(sample, relays)
+        if me in full or ("no-leader", sample.name) in self.alarms:
+            self._checks.clear()
+        elif series is not None and (sample.leader is not None or ("degraded", sample.name) in self.alarms):
+            yield conditions.of_checks(sample, *series)
+
+    def _find_unheard(self, now: float, sample: NodeSample, peers: set[str]) -> set[str]:
         before, self._now = self._now, now
         self._heard = {each: now if each in sample.older else self._heard.get(each, now) for each in peers}
         self._reports = {each: self._reports[each] for each in self._reports.keys() & peers - set(sample.older)}
         if now - before > limits.ALARM_STALL_SECONDS:  # A node that has stood still cannot judge the others' silence.
             self._heard |= {each: now for each, at in self._heard.items() if before - at < limits.DOWN_SECONDS}
             self._reported.since, self._derived.since = {}, {}
-        down = {each for each in peers if now - self._heard[each] >= limits.DOWN_SECONDS}
-        self._losses = {each: self._losses.get(each, []) for each in peers - down}
-        return down
+        unheard = {each for each in peers if now - self._heard[each] >= limits.DOWN_SECONDS}
+        self._losses = {each: self._losses.get(each, []) for each in peers - unheard}
+        return unheard
 
-    def _count_losses(self, sample: NodeSample, peer: str) -> int:
+    def _count_losses(self, sample: NodeSample, peer: str, before: float) -> int:
         losses = self._losses[peer] = [at for at in self._losses[peer] if self._now - at < limits.LINK_LOSS_SECONDS]
         if ("member-down", sample.names[peer]) in self.alarms or ("member-down", sample.name) in self.ledger.raised():
             losses.clear()  # That loss is an alarm of its own.
-        elif peer in self.report.links and peer not in sample.links:
+        elif self._linked.get(peer) == before and peer not in sample.links:
             losses.append(self._now)
         return len(losses)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final, Literal
@@ -41,7 +40,7 @@ class _Scrape:
         yield from PROCESS_COLLECTOR.collect()
 
     def _of_node(self) -> Iterator[Metric]:
-        status, metric, disk = self._status, self._metric, shutil.disk_usage(self._node.directory.path)
+        status, metric, disk = self._status, self._metric, self._node.disk.space
         product = {row["product"]: 1 for row in status["members"] if row["id"] == status["id"]}
         health = NodeHealth.from_status(status)
         alarms = {(each.code, each.subject, each.level): 1 for each in health.alarms}
@@ -57,9 +56,13 @@ class _Scrape:
         yield metric("applied_index", "The last applied log entry.", status["applied_index"])
         yield metric("log_bytes", "The size of the log since the last checkpoint.", status["log_bytes"])
         yield metric("config_revision", "The revision of the configuration.", status["config_revision"])
-        yield metric("storage_ok", "0 if the disk is full or has failed.", status["storage"] == "ok")
-        yield metric("disk_free_bytes", "Free space for the data directory.", disk.free)
-        yield metric("disk_size_bytes", "The size of the data directory's file system.", disk.total)
+        yield metric(
+            "storage_ok",
+            "0 if the disk is full, hangs or has failed.",
+            status["storage"] == "ok" and "storage" not in status["alarms"],
+        )
+        yield metric("disk_free_bytes", "Free space for the data directory.", disk[1] if disk else None)
+        yield metric("disk_size_bytes", "The size of the data directory's file system.", disk[2] if disk else None)
         yield metric(
             "certificate_remaining_seconds", "Until certificates expire, in whole days.", days and days * 86_400
         )

@@ -21,6 +21,13 @@ def obstacle(status: NodeStatus) -> str:
         return "no leader"
     if status["storage"] != "ok":
         return f"storage {status['storage']}"
-    if status["commit_index"] - status["applied_index"] > limits.READY_ENTRIES:
+    alarms = {row["code"] for row in status.get("cluster_alarms", ()) if row["subject"] in ("", status["name"])}
+    if "storage" in alarms:
+        return "the disk does not take writes"
+    if "no-quorum" in alarms:
+        return "no quorum"
+    if "catching-up" in alarms or status["commit_index"] - status["applied_index"] > limits.READY_ENTRIES:
         return "catching up"
+    if "degraded" in alarms:
+        return "checks are answered without the cluster"
     return "starting" if status.get("starting") else ""

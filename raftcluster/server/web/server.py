@@ -80,7 +80,7 @@ class WebServer:
     async def _follow_certificate(self) -> None:
         while True:
             await asyncio.sleep(limits.WEB_CERTIFICATE_SECONDS)
-            self._certificate.refresh()
+            await asyncio.to_thread(self._certificate.refresh)  # The disk may hang.
             self._server.ssl_options = self._certificate.context
 
     async def _shut(self) -> None:

@@ -1,0 +1,47 @@
+"""The log of `serve`. Standard error may be a file on a disk that hangs, or a pipe that nobody reads: no node waits for it."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+from contextlib import suppress
+from queue import SimpleQueue
+
+from raftcluster import limits
+
+
+class LogWriter(logging.Handler):
+    """Writes to standard error on a thread of its own. Lines beyond `LOG_LINES` that wait are dropped, and counted. Thread: any."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._stream = sys.stderr
+        self._lines: SimpleQueue[str | None] = SimpleQueue()
+        self._dropped = 0
+        self._thread = threading.Thread(target=self._run, name="raftcluster-stderr", daemon=True)
+        self._thread.start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if self._lines.qsize() >= limits.LOG_LINES:
+            self._dropped += 1
+            return
+        if self._dropped:
+            self._lines.put(f"{self._dropped} lines are missing here: standard error did not take them")
+            self._dropped = 0
+        try:
+            self._lines.put(self.format(record))
+        except Exception:  # noqa: BLE001 - as all handlers do
+            self.handleError(record)
+
+    def close(self) -> None:
+        """Write the lines that wait. Idempotent."""
+        self._lines.put(None)
+        self._thread.join(limits.DISK_HANG_SECONDS)
+        super().close()
+
+    def _run(self) -> None:
+        for line in iter(self._lines.get, None):
+            with suppress(OSError, ValueError):
+                self._stream.write(f"{line}\n")
+                self._stream.flush()

@@ -1,0 +1,92 @@
+"""The watch over the embedder's state machines, which names one that holds up the tick thread or fails. It changes no result."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from raftcluster import limits
+from raftcluster.codec import Value
+from raftcluster.errors import Rejected, StorageRefusal
+from raftcluster.machine import StateMachine, Tables
+
+log = logging.getLogger("raftcluster.engine")
+
+T = TypeVar("T")
+
+
+class MachineWatch:
+    """Thread: `run` on the tick thread, the others on any."""
+
+    def __init__(self) -> None:
+        self._found: dict[tuple[str, str], tuple[float, str]] = {}
+        """(machine, kind of finding) -> its last time and text."""
+        self._running: tuple[str, float] | None = None
+        self._spent: dict[str, float] = {}
+        """Machine -> seconds of its calls for the current log entry."""
+
+    def run(self, machine: str, call: str, work: Callable[..., T], *arguments: Any) -> T:
+        """Time `work`, which is the machine's `apply`, its `tick` or a `query`."""
+        began = time.monotonic()
+        self._running = (machine, began)
+        try:
+            return work(*arguments)
+        finally:
+            self._running, seconds = None, time.monotonic() - began
+            if call != "query":
+                seconds += self._spent.pop(machine, 0.0)
+            if call == "apply":
+                self._spent[machine] = seconds
+            elif seconds >= limits.MACHINE_SLOW_SECONDS:
+                subject = "a query" if call == "query" else "one log entry"
+                self.note(machine, "slow", f"took {seconds:.1f} s for {subject}, while all checks had to wait")
+
+    def note(self, machine: str, kind: str, text: str, error: BaseException | None = None) -> None:
+        """Keep a finding, and log it unless it continues one."""
+        now, text = time.monotonic(), f"the state machine {machine!a} {text}"
+        last = self._found.get((machine, kind))
+        if last is None or now - last[0] >= limits.MACHINE_ALARM_SECONDS:
+            log.error("%s", text, exc_info=error)
+        self._found = {**self._found, (machine, kind): (now, text)}
+
+    def troubles(self) -> dict[str, str]:
+        """Alarms by code."""
+        since = time.monotonic() - limits.MACHINE_ALARM_SECONDS
+        texts = [text for at, text in self._found.values() if at > since]
+        return {"machine": f"{'; '.join(texts)} (correct it in the embedding program)"} if texts else {}
+
+    def holdup(self) -> str:
+        """The call that holds up the tick thread at present; else empty."""
+        running = self._running
+        if running is None or (seconds := time.monotonic() - running[1]) < limits.MACHINE_SLOW_SECONDS:
+            return ""
+        return f"the state machine {running[0]!a} has not returned for {seconds:.1f} s"
+
+
+class WatchedMachine:
+    """A `StateMachine` of the embedder as the applier runs it. It may lack `tick`."""
+
+    def __init__(self, machine: StateMachine, watch: MachineWatch) -> None:
+        self.name, self.schema, self.tables = machine.name, machine.schema, machine.tables
+        self._machine, self._watch = machine, watch
+
+    def apply(self, command: Value, tables: Tables, time: int) -> Value:
+        try:
+            return self._watch.run(self.name, "apply", self._machine.apply, command, tables, time)
+        except (Rejected, StorageRefusal, MemoryError):
+            raise
+        except BaseException as error:
+            self._watch.note(self.name, "apply", f"raises {type(error).__name__} in apply")
+            raise
+
+    def tick(self, tables: Tables, time: int) -> None:
+        tick = getattr(self._machine, "tick", lambda tables, time: None)
+        try:
+            return self._watch.run(self.name, "tick", tick, tables, time)
+        except (StorageRefusal, MemoryError):
+            raise
+        except BaseException as error:
+            self._watch.note(self.name, "tick", f"raises {type(error).__name__} in tick", error)
+            raise Rejected("the tick has failed") from error  # The applier undoes its writes, and logs nothing.

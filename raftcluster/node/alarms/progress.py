@@ -1,0 +1,51 @@
+"""What a series of samples shows: members that stay behind the log, and checks that keep doing without the cluster. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+
+from raftcluster import limits
+from raftcluster.node.alarms.conditions import NodeSample
+
+
+class LogHistory:
+    """The indexes of the last seconds."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, int, Mapping[str, int]]] = deque()
+
+    def step(self, now: float, sample: NodeSample) -> dict[str, bool]:
+        """The members that lack what was committed `BEHIND_SECONDS` ago -> whether they have advanced since."""
+        samples = self._samples
+        samples.append((now, sample.commit_index, sample.indexes))
+        while len(samples) > 1 and now - samples[1][0] >= limits.BEHIND_SECONDS:
+            samples.popleft()
+        _, committed, before = samples[0]
+        return {each: index > before.get(each, index) for each, index in sample.indexes.items() if index < committed}
+
+
+class CheckHistory:
+    """The current series of steps in which most checks were answered without the cluster. Steps without checks do not end it."""
+
+    def __init__(self) -> None:
+        self._counts = (0, 0)
+        self._series: tuple[float, float, int] | None = None
+        """(beginning, end, checks)"""
+
+    def step(self, now: float, counts: tuple[int, int]) -> tuple[int, float] | None:
+        """The checks and the seconds of the series, if it is long and recent. `counts` are `NodeSample.checks`."""
+        decided, degraded = (new - old for new, old in zip(counts, self._counts, strict=True))
+        self._counts = counts
+        if decided > degraded:
+            self._series = None
+        elif degraded:
+            began, _, count = self._series or (now, now, 0)
+            self._series = (began, now, count + degraded)
+        began, ended, count = self._series or (now, now, 0)
+        is_long = ended - began >= limits.DEGRADED_SECONDS and count >= limits.DEGRADED_CHECKS
+        return (count, ended - began) if is_long and now - ended < limits.DEGRADED_QUIET_SECONDS else None
+
+    def clear(self) -> None:
+        """End the series: another alarm explains it."""
+        self._series = None

@@ -1,0 +1,17 @@
+"""A leader whose file system is frozen. `./run alarms --freezes` measures how soon this happens."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.alarms.campaign import health, running
+from tests.chaos.volumes import LoopVolume
+from tests.support.helpers import eventually
+
+
+def test_a_frozen_leader_is_named_on_all_members_and_the_others_decide(tmp_path: Path) -> None:
+    with running(tmp_path, LoopVolume, rate=0) as campaign:
+        leader = campaign.cluster.leader()
+        campaign.freeze(leader)  # The cluster is idle until the alarm stands.
+        assert campaign.cluster.leader() is not leader
+        eventually(lambda: all(health(node).level == "ok" for node in campaign.cluster.nodes))

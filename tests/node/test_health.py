@@ -1,0 +1,136 @@
+"""A real node that is slow or half broken is neither OK nor silent about the cause."""
+
+import logging
+import os
+import sys
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from raftcluster import Migration, NodeHealth, limits
+from raftcluster.cli.log_writer import LogWriter
+from raftcluster.errors import Rejected, Unavailable
+from raftcluster.node.alarms import monitor
+from raftcluster.records.maillog import files
+from raftcluster.server.web.readiness import obstacle
+from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def machine():
+    """Without `tick`."""
+    return SimpleNamespace(name="mine", schema=1, tables=["rows"], apply=lambda command, tables, time: command)
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch, machine):
+    monkeypatch.setattr(monitor, "STEP_SECONDS", 0.02)
+    monkeypatch.setattr(limits, "DISK_PROBE_SECONDS", 0.02)
+    with Cluster(tmp_path, 1, lambda: [machine]) as cluster:
+        yield cluster.nodes[0]
+
+
+def health(node):
+    return NodeHealth.from_status(node.status())
+
+
+def named(node, words):
+    return eventually(lambda: words in str(found := health(node)) and found, what=words)
+
+
+def check(node, **how):
+    return node.greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org", **how)
+
+
+def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, monkeypatch):
+    thawed = threading.Event()
+    with monkeypatch.context() as patch:
+        for module, name in ((os, "statvfs"), (os, "fsync"), (files, "files")):
+            call = getattr(module, name)
+            patch.setattr(module, name, lambda *given, call=call: thawed.wait() and call(*given))
+        patch.setattr(limits, "DISK_HANG_SECONDS", 0.1)
+        try:
+            assert named(node, "the disk of mx0 hangs").level == "critical"
+            assert obstacle(node.status()) == "the disk does not take writes"
+        finally:
+            thawed.set()
+    named(node, "RAFTCLUSTER OK")
+
+
+def test_a_node_that_keeps_answering_without_the_cluster_is_neither_ok_nor_ready(node, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(limits, "DEGRADED_SECONDS", 0.1)
+        patch.setattr(node._replica, "_route", lambda: None)
+        eventually(lambda: check(node, deadline=0.05).degraded and health(node).level == "critical")
+        assert "without the cluster" in health(node).summary
+        assert obstacle(node.status()) == "checks are answered without the cluster"
+    eventually(lambda: not check(node).degraded and health(node).level == "ok" and not obstacle(node.status()))
+
+
+def test_training_is_not_ok(node):
+    node.greylist.configure({"training": True})
+    assert "all mail passes" in node.status()["alarms"]["training"]
+    assert named(node, "in training").level == "warning"
+
+
+def test_a_function_that_cannot_apply_the_configuration_is_an_alarm(node):
+    node.config.set("app/rate", 0)
+    node.config.apply("app/", lambda values, revision: 1 / values["app/rate"])
+    named(node, "on mx0: the configuration is not applied: app/: ZeroDivisionError")
+    node.config.set("app/rate", 1)
+    eventually(lambda: "config" not in node.status()["alarms"])
+
+
+def test_a_tick_is_optional_and_a_failing_one_is_one_alarm_and_one_line(node, machine, caplog):
+    assert node.propose("mine", 1) == 1 and Migration(new=machine).name == "mine"
+    assert "machine" not in node.status()["alarms"] and "state machine" not in caplog.text
+
+    machine.tick = lambda tables, time: tables.put("rows", b"key", b"value") or 1 / 0
+    assert [node.propose("mine", number) for number in range(3)] == [0, 1, 2]
+    assert node.query("mine", lambda tables, time: tables.scan("rows")) == []
+    assert [each.code for each in named(node, "'mine' raises ZeroDivisionError in tick").alarms] == ["machine"]
+    assert sum(each.name == "raftcluster.engine" and each.levelno == logging.ERROR for each in caplog.records) == 1
+
+    machine.apply = lambda command, tables, time: {}[command]
+    with pytest.raises(Rejected):
+        node.propose("mine", 1)
+    assert "'mine' raises KeyError in apply" in node.status()["alarms"]["machine"]
+
+
+@pytest.mark.parametrize("subject", ["one log entry", "a query"])
+def test_a_slow_machine_is_named_while_it_holds_up_the_node_and_afterwards(node, machine, monkeypatch, subject):
+    began, go = threading.Event(), threading.Event()
+    machine.apply = slow = lambda *_: began.set() or go.wait()
+    call, argument = (node.query, slow) if subject == "a query" else (node.propose, 1)
+    caller = threading.Thread(target=call, args=("mine", argument))
+    monkeypatch.setattr(limits, "MACHINE_SLOW_SECONDS", 0.05)
+    caller.start()
+    try:
+        began.wait()
+        with monkeypatch.context() as patch, pytest.raises(Unavailable, match="'mine' has not returned"):
+            patch.setitem(type(node._runtime).call.__kwdefaults__, "deadline", 0.1)
+            node.status()
+    finally:
+        go.set()
+        caller.join()
+    assert f"s for {subject}" in node.status()["alarms"]["machine"]
+
+
+def test_no_thread_waits_for_standard_error(monkeypatch):
+    thawed, written = threading.Event(), []
+    stream = SimpleNamespace(write=lambda text: thawed.wait() and written.append(text), flush=lambda: None)
+    monkeypatch.setattr(sys, "stderr", stream)
+    monkeypatch.setattr(limits, "LOG_LINES", 3)
+    writer = LogWriter()
+    for number in range(10):
+        writer.handle(logging.makeLogRecord({"msg": number}))
+    thawed.set()
+    eventually(lambda: len(written) >= 3)
+    writer.handle(logging.makeLogRecord({"msg": "last"}))
+    writer.close()
+    assert written[:3] == ["0\n", "1\n", "2\n"] and written[-1] == "last\n"
+    assert written[-2].startswith(f"{12 - len(written)} lines are missing")
