@@ -111,9 +111,10 @@ def test_a_slow_machine_is_named_while_it_holds_up_the_node_and_afterwards(node,
     caller.start()
     try:
         began.wait()
-        with monkeypatch.context() as patch, pytest.raises(Unavailable, match="'mine' has not returned"):
+        with monkeypatch.context() as patch:
             patch.setitem(type(node._runtime).call.__kwdefaults__, "deadline", 0.1)
-            node.status()
+            with pytest.raises(Unavailable, match="'mine' has not returned"):
+                node.status()
     finally:
         go.set()
         caller.join()
