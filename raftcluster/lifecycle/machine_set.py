@@ -34,7 +34,7 @@ class MachineSet:
         """Raises `Rejected` for a name that is used twice, or an invalid name of a table."""
         embedders = _checked(embedders)
         self._given: list[StateMachine | Migration] = [*all_machines(), *embedders]
-        self.embedded = {each.name for each in embedders}
+        self.embedded = [each.name for each in embedders]
         """The names of the embedder's machines, which run under `watch`."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]

@@ -81,7 +81,7 @@ class WatchedMachine:
             self._watch.note(self.name, "apply", f"raises {type(error).__name__} in apply")
             raise
 
-    def tick(self, tables: Tables, time: int) -> None:
+    def tick(self, tables: Tables, time: int) -> Value:
         tick = getattr(self._machine, "tick", lambda tables, time: None)
         try:
             return self._watch.run(self.name, "tick", tick, tables, time)

@@ -546,7 +546,7 @@ class Node:
         `consistency`: `local` (what this node has applied), `linearizable` (all that was acknowledged anywhere before), or a
         number of seconds that the state may be old.
         """
-        if isinstance(machine, str) and machine in self._machines.embedded:
+        if machine in self._machines.embedded:
             read = partial(self._machines.watch.run, machine, "query", read)
         return self._runtime.query(machine, read, consistency=consistency, deadline=deadline)
 
