@@ -34,7 +34,8 @@ def main():
     print(f"seed {given.seed}", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Nothing may stay frozen or mounted.
     chance, times = random.Random(given.seed), []
-    volume = LoopVolume if given.freezes else partial(FaultyVolume, seed=given.seed) if given.slow_disks else Volume
+    slow = partial(FaultyVolume, seed=given.seed, parallel=True)
+    volume = LoopVolume if given.freezes else slow if given.slow_disks else Volume
     with tempfile.TemporaryDirectory() as folder, running(Path(folder), volume, given.rate) as campaign:
         nodes = campaign.cluster.nodes
         for each in campaign.volumes.values() if given.slow_disks else ():
@@ -52,7 +53,7 @@ def main():
         seconds = [each[name] for each in times]
         met, median = sum(each <= TARGET_SECONDS[name] for each in seconds), statistics.median(seconds)
         print(f"{name}: {met} of {len(seconds)} in time, median {median:.1f} s, at most {max(seconds):.1f} s")
-    checks, undecided = sum(campaign.checks.values()), sum(map(len, campaign.undecided.values()))
+    checks, undecided = next(campaign.checks), sum(map(len, campaign.undecided.values()))
     print(f"{checks} checks, {undecided} undecided, {len(false)} false or repeated announcements", *false, sep="\n")
     sys.exit(bool(false) or any(each[name] > TARGET_SECONDS[name] for each in times for name in each))
 

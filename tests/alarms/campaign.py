@@ -1,5 +1,6 @@
 """Three `raftcluster serve` processes under load, their failures, and what their alarm command announces."""
 
+import itertools
 import subprocess
 import threading
 import time
@@ -9,6 +10,9 @@ from raftcluster import NodeHealth, read_events
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
 from tests.support.served import SECONDS, Cluster, Served, program
+
+CONNECTIONS = 10
+"""To each node, so that slow answers do not end the load."""
 
 
 class Announcing(Served):
@@ -28,8 +32,8 @@ def running(folder, volume, rate):
         eventually(cluster.settled, SECONDS, "one generation")
         campaign = Campaign(folder, cluster, volumes)
         stack.callback(campaign.ended.set)
-        for node in cluster.nodes if rate else ():
-            threading.Thread(target=campaign.load, args=(node, 3 / rate), daemon=True).start()
+        for node in cluster.nodes * CONNECTIONS if rate else ():
+            threading.Thread(target=campaign.load, args=(node, 3 * CONNECTIONS / rate), daemon=True).start()
         yield campaign
 
 
@@ -38,7 +42,7 @@ class Campaign:
         self.file, self.cluster, self.volumes = folder / "announced", cluster, volumes
         self.file.touch()
         self.expected = set()
-        self.checks = dict.fromkeys(cluster.nodes, 0)
+        self.checks = itertools.count()
         self.undecided = {node: [] for node in cluster.nodes}
         """The times at which a new sender has passed."""
         self.ended = threading.Event()
@@ -66,8 +70,7 @@ class Campaign:
 
     def is_decided(self, node, client):
         """Check a new sender."""
-        self.checks[node] += 1
-        number = self.checks[node]
+        number = next(self.checks)
         sender = f"a@{node.name}-{number}.example"
         return "DEFER" in client.ask(sender=sender, recipient=f"{node.name}-{number}@example.org").upper()
 

@@ -1,4 +1,4 @@
-"""`python -m tests.chaos.disk MOUNT BACKING SEED`: a file system (FUSE) that can be slow, fail to sync, lie, and lose power.
+"""`python -m tests.chaos.disk MOUNT BACKING SEED [parallel]`: a file system (FUSE) that can be slow, fail to sync, lie, and lose power.
 
 Driven by JSON lines on standard input: {"delay": seconds of each sync, "error": true (every sync fails with EIO), "lie":
 true (every sync succeeds, and keeps nothing)} sets the faults. {"power": part} undoes what was written and not synced:
@@ -8,6 +8,8 @@ file open when the power goes.
 
 Names are lost, too: of each directory's changes (a file that is made, renamed or removed) those since its last sync are
 undone, for "all", or the newest of them, some or none. Syncing a file syncs its content, not its name.
+
+With `parallel`, a slow sync delays no other call, as on network storage. Such a disk must not lose power.
 """
 
 from __future__ import annotations
@@ -302,7 +304,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
 
 
 def main() -> None:
-    mount, backing, seed = sys.argv[1:]
+    mount, backing, seed, *parallel = sys.argv[1:]
     disk = Disk(Path(backing), Random(int(seed)))
 
     def listen() -> None:
@@ -314,7 +316,7 @@ def main() -> None:
         disk,
         mount,
         foreground=True,
-        nothreads=True,
+        nothreads=not parallel,
         default_permissions=True,
         fsname="rcchaos",
         entry_timeout=0,

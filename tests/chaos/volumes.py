@@ -38,7 +38,7 @@ class Volume:
 class FaultyVolume(Volume):
     """See `tests.chaos.disk`. With `size_mib` it is small, and can be filled."""
 
-    def __init__(self, root: Path, seed: int, size_mib: int | None = None) -> None:
+    def __init__(self, root: Path, seed: int, size_mib: int | None = None, *, parallel: bool = False) -> None:
         super().__init__(root)
         self.small = size_mib is not None
         self._backing = root.with_name(f"{root.name}.backing")
@@ -47,6 +47,7 @@ class FaultyVolume(Volume):
             mount("-t", "tmpfs", "-o", f"size={size_mib}m,mode=700", "tmpfs", str(self._backing))
         log = root.with_name(f"{root.name}.disk.log")
         command = [sys.executable, "-m", "tests.chaos.disk", str(root), str(self._backing), str(seed)]
+        command += ["parallel"] * parallel
         self._child = Child(f"disk {root.name}", command, log, pipes=True)
         eventually(lambda: self._child.alive() and root.is_mount(), MOUNT_SECONDS, f"{root} is mounted")
 
