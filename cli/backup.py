@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
 
 import raftcluster
+from raftcluster import limits
 from raftcluster.cli import output
 from raftcluster.cli.cluster import node_options
 from raftcluster.cli.common import (
@@ -23,7 +30,7 @@ from raftcluster.cli.common import (
     reason_option,
 )
 
-file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 
 
 class Backups(Commands):
@@ -31,7 +38,7 @@ class Backups(Commands):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert `write` where no subcommand is named."""
-        words = [each for each in args if not each.startswith("-")]
+        words = [each for each in args if each == "-" or not each.startswith("-")]
         if words and words[0] not in self.commands:
             args = ["write", *args]
         return super().parse_args(ctx, args)
@@ -48,17 +55,47 @@ def backup() -> None:
 def write(file: Path, local: bool) -> None:
     """Write the replicated state to the new FILE.
 
-    The cluster runs on meanwhile. The file holds configuration, greylist and members, but no private keys. Only its
+    FILE may be - for standard output. The cluster runs on meanwhile. The file holds configuration, greylist and members, but no private keys. Only its
     owner can read it.
     """
-    output.result(control().backup(file.absolute(), local=local), _show_summary)
+    if str(file) != "-":
+        output.result(control().backup(file.absolute(), local=local), _show_summary)
+        return
+    if output.is_json() or sys.stdout.isatty():
+        raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
+    try:
+        for piece in control().stream("backup", local=local):
+            click.echo(piece, nl=False)
+    except raftcluster.OutcomeUnknown as error:
+        raise raftcluster.Unavailable("the node disconnected, so the backup is cut", remedy="try again") from error
+    except OSError as error:
+        raise raftcluster.Refusal(
+            f"standard output: {error.strerror}", remedy="the backup is cut; try again"
+        ) from error
+
+
+@contextmanager
+def _stored(file: Path) -> Iterator[Path]:
+    """`file`, or for - a temporary copy of standard input, since a backup is verified before it is used."""
+    if str(file) != "-":
+        yield file
+        return
+    first = sys.stdin.buffer.read(limits.MIB)
+    # What is no backup is refused by its beginning.
+    most = limits.SNAPSHOT_BYTES // limits.MIB if first.startswith(b"raftcluster backup ") else 0
+    with TemporaryDirectory() as folder:
+        copy = Path(folder, "standard-input")
+        rest = iter(partial(sys.stdin.buffer.read, limits.MIB), b"")
+        raftcluster.backup.save(copy, chain([first], islice(rest, most)))
+        yield copy
 
 
 @backup.command()
 @file_argument
 def verify(file: Path) -> None:
-    """Check the backup FILE and show its content. It needs no node."""
-    output.result(asdict(raftcluster.backup.verify(file)), _show_summary)
+    """Check the backup FILE and show its content. It needs no node; - is standard input."""
+    with _stored(file) as stored:
+        output.result({**asdict(raftcluster.backup.verify(stored)), "path": str(file)}, _show_summary)
 
 
 @backup.command()
@@ -99,11 +136,16 @@ def _show_summary(found: dict[str, Any]) -> None:
 def restore(file: Path, new: dict[str, Any], name: str | None, reason: str) -> None:
     """Create a cluster with the state in the backup FILE.
 
-    This host is its only node; start it with `raftcluster serve`. The cluster has a new id and new certificates:
+    FILE may be - for standard input. This host is its only node; start it with `raftcluster serve`. The cluster has a new id and new certificates:
     the other hosts have to join it.
     """
-    done = raftcluster.restore(
-        data_directory(), file, cluster=name, reason=reason, author=author(), progress=progress, **new
+    with _stored(file) as stored:
+        done = raftcluster.restore(
+            data_directory(), stored, cluster=name, reason=reason, author=author(), progress=progress, **new
+        )
+    progress(
+        "a backup has no settings of single hosts: set the schedule of backups (`backup schedule`), "
+        "the mail log's export and other keys below local/ again"
     )
     text = (
         f"created cluster {done.cluster} ({done.cluster_id}) in {data_directory()} from log entry {done.backup.index} of the "

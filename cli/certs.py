@@ -6,11 +6,13 @@ import time
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
 
 import raftcluster
+from raftcluster import limits
+from raftcluster.arguments import read_limited
 from raftcluster.cli import output
 from raftcluster.cli.cluster import node_options, realm_option, show_joined
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
@@ -104,14 +106,13 @@ def request(file: Path, new: dict[str, Any], realm: str | None) -> None:
 
 
 @certs.command()
-@click.option(
-    "--request", "file", required=True, type=click.Path(path_type=Path, exists=True), help="File written by `request`."
-)
+@click.option("--request", "file", required=True, type=click.File("rb"), help="File written by `request`.")
 @folder_argument
 @reason_option
-def export(file: Path, folder: Path, reason: str) -> None:
+def export(file: BinaryIO, folder: Path, reason: str) -> None:
     """Join by files, step 2: on a member, admit the host. Its certificates are written to DIR; copy DIR to the host."""
-    bundle = control().certs.export(file.read_bytes(), reason=reason, author=author())
+    content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
+    bundle = control().certs.export(content, reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)
     output.result(
         {"folder": str(folder), "generation": bundle["generation"]},

@@ -12,11 +12,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
+from io import BufferedReader
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 
+from raftcluster import limits
 from raftcluster.arguments import to_seconds, to_text
 from raftcluster.cli import output
 from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
@@ -199,7 +201,7 @@ def json_or_text(value: str) -> Any:
     """The value that `value` is as JSON (`5`, `true`, `"5"`, `[1, 2]`), otherwise the text itself."""
     try:
         return json.loads(value)
-    except ValueError:
+    except (ValueError, RecursionError):
         return value
 
 
@@ -207,7 +209,10 @@ def secret(what: str) -> str:
     """A secret from standard input, or from a prompt that does not echo. Never from the command line."""
     if sys.stdin.isatty():
         return str(click.prompt(what, hide_input=True, err=True))
-    return sys.stdin.readline().removeprefix("\ufeff").strip()
+    line = sys.stdin.readline(limits.TYPED_BYTES + 1)
+    if len(line) > limits.TYPED_BYTES:
+        raise _too_long(what)
+    return line.removeprefix("\ufeff").strip()
 
 
 def read_token() -> str:
@@ -215,13 +220,22 @@ def read_token() -> str:
     if sys.stdin.isatty():
         return secret("token")
     content = b""
-    for piece in sys.stdin.buffer:  # The writer may keep the pipe open.
+    while len(content) <= limits.TYPED_BYTES:
+        piece = cast(BufferedReader, sys.stdin.buffer).read1(limits.TYPED_BYTES)  # The writer may keep the pipe open.
         content += piece
         # In UTF-16 a piece can end in the middle of the line end.
-        for line in to_text(content).replace("\ufffd", "").split("\n"):
+        lines = to_text(content).replace("\ufffd", "").split("\n")
+        for line in lines[:-1] if piece else lines:
             if token := line.partition("#")[0].strip():
                 return token
-    return ""
+        if not piece:
+            return ""
+    raise _too_long("token")
+
+
+def _too_long(what: str) -> Rejected:
+    text = f"standard input has no {what} in its first {limits.TYPED_BYTES} bytes"
+    return Rejected(text, subject=what, remedy="give it on a line of its own")
 
 
 def progress(text: str) -> None:

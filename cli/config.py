@@ -10,10 +10,11 @@ from typing import Any, BinaryIO
 import click
 
 import raftcluster
-from raftcluster.arguments import plain_name, to_text
+from raftcluster import limits
+from raftcluster.arguments import plain_name, read_limited, to_text
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, Time, author, control, data_directory, reason_option, until_interrupted
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import FrameError, RaftclusterError
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
 _QUOTE = "[\"'\u201c\u201e]"
@@ -22,6 +23,7 @@ _JSON_START = re.compile(
     rf"|{_GAP}(?:\[{_GAP})+(?:{_QUOTE}|\{{|(?:-?\d+(?:\.\d+)?|true|false|null)\s*(?:,|$)|$)"
 )
 """The start of an object or list, even with comments or wrong quotes; not `[section]`, `[192.0.2.1]:25` or `{name}`."""
+_VALUE_LIMIT = f"a value has at most {limits.CONFIG_VALUE_BYTES} bytes"
 
 node_option = click.option(
     "--node", metavar="NAME", type=plain_name, help="Change only the override for the node NAME."
@@ -63,8 +65,9 @@ def config() -> None:
     "--node", metavar="NAME", type=plain_name, help="Show the value on the node NAME.", show_default="this node"
 )
 @click.option("--cluster", is_flag=True, help="Show the cluster's value, ignoring overrides of nodes.")
-def get(key: str, node: str | None, cluster: bool) -> None:
-    """Print the value of KEY.
+@click.option("--raw", is_flag=True, help="Add no line end, so that `set --text --file` gets the same text.")
+def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
+    """Print the value of KEY, with a line end unless it has one.
 
     With --json its revision, author and reason are printed too. The exit code is 1 if the key is not set.
     """
@@ -75,7 +78,9 @@ def get(key: str, node: str | None, cluster: bool) -> None:
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = found["value"]
-    output.result(found, value if isinstance(value, str) else json.dumps(value))
+    text = value if isinstance(value, str) else json.dumps(value)
+    # Without `color`, click drops escape sequences on the way to a file.
+    output.result(found, lambda _: click.echo(text, nl=not (raw or text.endswith("\n")), color=True))
 
 
 @config.command("set")
@@ -102,24 +107,31 @@ def set_(
     """Set KEY on every node to VALUE or to the content of a file. JSON (5, true, "text", [1, 2]) is parsed; the rest is text.
 
     A value that begins as a JSON object or list and has a mistake is refused. Files may be UTF-8, UTF-16 or Windows-1252.
+    A value has at most 1 MiB, its file 4 MiB.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either VALUE or --file")
     name = getattr(file, "name", "the value")
     given = str(value) if file is None else _read(file, name, is_verbatim=text)
     parsed = given if text else _parse(given, name)
-    if is_local:
-        control().config.set_local(key, parsed)
-        output.result({"key": key}, f"{key} set on this node")
-        return
-    revision = control().config.set(
-        key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
-    )
+    try:
+        if is_local:
+            control().config.set_local(key, parsed)
+            output.result({"key": key}, f"{key} set on this node")
+            return
+        revision = control().config.set(
+            key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
+        )
+    except FrameError as error:
+        if error.subject != "frame":
+            raise
+        fault = f"{name} is too large, or has an integer of more than 64 bits or invalid text"
+        raise raftcluster.Rejected(fault, subject=name, remedy=_VALUE_LIMIT) from error
     output.result({"key": key, "revision": revision}, f"{key} set at revision {revision}")
 
 
 def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
-    content = file.read()
+    content = read_limited(file, limits.CARRIED_BYTES, _VALUE_LIMIT)
     with suppress(UnicodeDecodeError):
         verbatim = content.decode("utf-8-sig")
         return verbatim if is_verbatim else to_text(content)

@@ -11,9 +11,12 @@ from typing import Any, BinaryIO
 import click
 
 import raftcluster
+from raftcluster import limits
+from raftcluster.arguments import read_limited
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
 from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
+from raftcluster.volumes import own_names
 
 POLL_SECONDS = 0.2
 TEARDOWN_SECONDS = 90.0
@@ -48,7 +51,7 @@ def destroy(
     member that is down gets it from another one when it returns.
     """
     if tombstone is not None:
-        event_id = _bury(tombstone.read())
+        event_id = _bury(read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept"))
         _wait_until_removed(data_directory())
         output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
         return
@@ -125,7 +128,7 @@ def _wait_until_removed(directory: Path) -> None:
 def _is_wiped(directory: Path) -> bool:
     """True if only the marker is left, which the removal of the program waits for."""
     try:
-        return {each.name for each in directory.iterdir()} <= {"DESTROYED", "destroyed"}
+        return own_names(directory) <= {"DESTROYED", "destroyed"}
     except FileNotFoundError:
         return True
 

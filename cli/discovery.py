@@ -12,7 +12,8 @@ import click
 from click.shell_completion import CompletionItem
 
 import raftcluster
-from raftcluster.arguments import to_text
+from raftcluster import limits
+from raftcluster.arguments import read_limited, to_text
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, F, data_directory, fail, options, progress
 
@@ -78,7 +79,10 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
         wanted = raftcluster.Wanted(
             [each for each in hosts if each != "-"],
             [
-                (to_text(file.read()), getattr(file, "name", "<stdin>"))
+                (
+                    to_text(read_limited(file, limits.HOST_LIST_BYTES, "give host names")),
+                    getattr(file, "name", "<stdin>"),
+                )
                 for file in (*files, *([sys.stdin.buffer] if "-" in hosts else []))
             ],
             autodetect,

@@ -16,18 +16,22 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, author, control, json_or_text, options, pages, progress, reason_option
 from raftcluster.cli.greylist_exemptions import exemptions
-from raftcluster.cli.greylist_lists import lists, mail_arguments, name_option
+from raftcluster.cli.greylist_lists import lists
 from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
+from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 
-_SWITCH = {"on": True, "yes": True, "true": True, "off": False, "no": False, "false": False}
+_SWITCH = dict.fromkeys(("on", "yes", "true", "1"), True) | dict.fromkeys(("off", "no", "false", "0"), False)
+_MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
 selection_options = options(
-    click.option("--client", help="Address or network, as in 192.0.2.0/24."),
-    click.option("--sender", help="Envelope sender; '<>' is the null sender."),
-    click.option("--sender-domain", help="Domain, with its subdomains."),
-    click.option("--recipient", help="Recipient, with or without an address extension."),
-    click.option("--recipient-domain", help="Domain, with its subdomains."),
+    click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),
+    click.option("--sender", type=to_mailbox, metavar="TEXT", help="Envelope sender; '<>' is the null sender."),
+    click.option("--sender-domain", type=to_domain, metavar="TEXT", help="Domain, with its subdomains."),
+    click.option(
+        "--recipient", type=to_mailbox, metavar="TEXT", help="Recipient, with or without an address extension."
+    ),
+    click.option("--recipient-domain", type=to_domain, metavar="TEXT", help="Domain, with its subdomains."),
 )
 
 
@@ -42,7 +46,7 @@ def greylist() -> None:
 def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
     """Show the answer that a mail would get now, and why.
 
-    CLIENT is an address. The rule that decides is shown, and the time when the mail would pass. The null sender is
+    CLIENT is an address, or a network for its first one. The rule that decides is shown, and the time when the mail would pass. The null sender is
     '<>' or ''. Nothing is changed.
     """
     output.result(control().greylist.explain(client, sender, recipient, client_name=name), output.document)
@@ -74,17 +78,28 @@ def settings(changes: tuple[str, ...], reason: str) -> None:
     NAME=null restores the default. Settings that contradict each other are refused. Reference:
     docs/reference/settings.md.
     """
-    wanted = {}
+    wanted, current = {}, control().greylist.settings() if changes else {}
     for change in changes:
         name, equals, value = change.partition("=")
         if not equals:
             raise click.BadParameter(f"{change!r} is not NAME=VALUE")
-        wanted[name] = _SWITCH.get(value.lower(), json_or_text(value))
+        if name in _MAIN_SWITCH:
+            remedy = "training=on lets all mail pass, training=off greylists again"
+            raise raftcluster.Rejected(f"there is no greylist setting {name!a}", subject=name, remedy=remedy)
+        wanted[name] = _to_setting(value, current.get(name))
     if wanted:
         control().greylist.configure(wanted, reason=reason, author=author())
     output.result(control().greylist.settings(), output.facts)
     for warning in control().status().get("warnings", ()):
         progress(f"warning: {warning}")
+
+
+def _to_setting(text: str, current: object) -> Any:
+    """The value of a setting, read by the type of its `current` one. The node judges it, and reads durations."""
+    value = json_or_text(text)
+    if isinstance(current, bool):
+        return _SWITCH.get(text.strip().lower(), value)
+    return text if isinstance(current, str) and not isinstance(value, str | None) else value
 
 
 @greylist.command()

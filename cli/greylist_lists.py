@@ -10,6 +10,8 @@ from typing import Any
 
 import click
 
+import raftcluster
+from raftcluster.arguments import to_networks
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
@@ -22,6 +24,7 @@ from raftcluster.cli.common import (
     reason_option,
     until_interrupted,
 )
+from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 from raftcluster.errors import RaftclusterError, Rejected
 
 _WATCH_SECONDS = 1.0
@@ -35,8 +38,6 @@ _RULES = {
     "not-opted-in": "The mail passes at once: the recipient has not opted in.",
 }
 
-mail_arguments = options(click.argument("client"), click.argument("sender"), click.argument("recipient"))
-name_option = click.option("--name", help="Verified host name of the client.")
 entry_arguments = options(
     click.argument("effect", type=_EFFECT),
     click.argument(
@@ -63,15 +64,21 @@ def lists() -> None:
 @click.option("--expires", type=Duration(), help="Time until the entry expires.", show_default="never")
 @click.option("--replace", is_flag=True, help="Replace an existing entry for this pattern.")
 @reason_option
-def add(expires: float | None, **entry: Any) -> None:
+def add(effect: str, kind: str, pattern: str, comment: str, expires: float | None, **how: Any) -> None:
     """Add an entry on all nodes.
 
     Example: `add allow client 192.0.2.0/24 --comment 'our backup MX' --expires 30d`.
 
     `postmaster@` is that address at every domain, `/.../` a regular expression, the client `*` everybody, and the
-    client name `unknown` a client without a verified name.
+    client name `unknown` a client without a verified name. A range, `192.0.2.10-192.0.2.20`, is added as its networks.
     """
-    revision = control().greylist.lists.add(author=author(), lifetime=expires, **entry)
+    kind, patterns = _to_patterns(kind, pattern)
+    entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
+    revision = control().greylist.lists.add_all(
+        [{**entry, "pattern": each} for each in patterns], author=author(), **how
+    )
+    if warning := raftcluster.list_warning(kind, patterns[0]):
+        progress(f"warning: {output.text(warning)}")
     output.result({"revision": revision}, f"added; the lists are at revision {revision}")
 
 
@@ -80,8 +87,22 @@ def add(expires: float | None, **entry: Any) -> None:
 @reason_option
 def remove(effect: str, kind: str, pattern: str, reason: str) -> None:
     """Remove an entry on all nodes."""
-    revision = control().greylist.lists.remove(effect, kind, pattern, author=author(), reason=reason)
+    kind, patterns = _to_patterns(kind, pattern)
+    revision = max(
+        control().greylist.lists.remove(effect, kind, each, author=author(), reason=reason) for each in patterns
+    )
     output.result({"revision": revision}, f"removed; the lists are at revision {revision}")
+
+
+def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
+    """The kind and the patterns that are meant."""
+    if kind == "client":
+        return kind, to_networks(given) or [to_client(given)]
+    if kind == "client-name" or given.startswith("/"):
+        return kind, [given]
+    if to_domain(given) != given:
+        return f"{kind.removesuffix('-domain')}-domain", [to_domain(given)]
+    return kind, [to_mailbox(given)]
 
 
 @lists.command("import")
@@ -106,7 +127,8 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
     """Import entries from files.
 
     FILE is a list of postgrey or sqlgrey, a list of networks, or a Postfix table. Each is one change on all nodes.
-    Lines that are not taken are shown with the reason. With --json, one line per file.
+    Lines that are not taken are shown with the reason, and so are those that match other mail than in their program.
+    A file has at most 32 MiB, a million lines and 250,000 entries. With --json, one line per file.
     """
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
@@ -127,10 +149,11 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
     counts = ", ".join(f"{report[what]} {what}" for what in ("added", "changed", "removed"))
     skipped = report["skipped"]
     click.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} not taken")
-    for each in skipped[:_SKIPPED_LINES]:
-        click.echo(output.text(f"  line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
-    if len(skipped) > _SKIPPED_LINES:
-        click.echo(f"  and {len(skipped) - _SKIPPED_LINES} more; --json shows all")
+    for label, lines in (("", skipped), ("warning: ", report["warnings"])):
+        for each in lines[:_SKIPPED_LINES]:
+            click.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
+        if len(lines) > _SKIPPED_LINES:
+            click.echo(f"  and {len(lines) - _SKIPPED_LINES} more; --json shows all")
     if report["kept"]:
         click.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
     if dry_run:

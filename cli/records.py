@@ -11,6 +11,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, Since, control, data_directory, progress, until_interrupted
+from raftcluster.cli.mail_arguments import to_client, to_mailbox
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")
@@ -52,8 +53,13 @@ def audit(limit: int) -> None:
     type=click.Choice(["postgrey", "postgreyreport"]),
     help="Print lines as postgrey logs them, or input for postgreyreport: docs/report.md.",
 )
+@click.option("--client", type=to_client, metavar="TEXT", help="Only this address, network or host name.")
+@click.option("--sender", type=to_mailbox, metavar="TEXT", help="Only this address, domain, `user@` or /expression/.")
+@click.option("--recipient", type=to_mailbox, metavar="TEXT", help="Likewise for the recipient.")
 @click.pass_context
-def logs(ctx: click.Context, all_nodes: bool, since: float | None, follow: bool, form: str | None) -> None:
+def logs(
+    ctx: click.Context, /, all_nodes: bool, since: float | None, follow: bool, form: str | None, **selection: str | None
+) -> None:
     """Print the mail log, oldest entry first.
 
     It holds the verdict about each recipient of each message. Each node keeps its own log; it is not replicated.
@@ -74,6 +80,8 @@ def logs(ctx: click.Context, all_nodes: bool, since: float | None, follow: bool,
     else:  # From its files: the node need not run.
         own = raftcluster.read_logs(data_directory(), since, follow=follow)
         batches = _with_notices((each.to_value() for each in own), silent)
+    if any(each is not None for each in selection.values()):
+        batches = raftcluster.select_logs(batches, **selection)
     if form is None:
         for batch in batches:
             _print_entries(batch["entries"], all_nodes)

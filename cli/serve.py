@@ -65,7 +65,7 @@ def serve(
     log_level: str,
     **settings: Any,
 ) -> None:
-    """Run this node until SIGTERM or SIGINT. It logs to standard error.
+    """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
 
     At the start it prints the line for Postfix's main.cf. Before it stops, a leader transfers leadership.
     """
@@ -84,6 +84,8 @@ def serve(
     )
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
+    log = logging.getLogger("raftcluster.service")
+    signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
     with service:
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")

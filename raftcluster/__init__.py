@@ -51,6 +51,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.apis.quarantine.delivery import SmtpDelivery as SmtpDelivery
     from raftcluster.consensus.pysyncobj_adapter import ENGINE_VERSION as ENGINE_VERSION
     from raftcluster.greylist.api import Greylist as Greylist
+    from raftcluster.greylist.lists.pitfalls import list_warning as list_warning
     from raftcluster.greylist.predecessors.move import move_in as move_in
     from raftcluster.greylist.verdict import Verdict as Verdict
     from raftcluster.hosts.deployment import (
@@ -99,6 +100,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.node.node import Node as Node
     from raftcluster.records.events.log import read_events as read_events
     from raftcluster.records.maillog.postgrey import postgrey_lines as postgrey_lines
+    from raftcluster.records.maillog.selection import select_logs as select_logs
     from raftcluster.records.report.figures import greylist_report as greylist_report
     from raftcluster.records.report.page import report_html as report_html
     from raftcluster.records.report.postgreyreport import postgreyreport_lines as postgreyreport_lines
@@ -134,6 +136,7 @@ _HOMES: typing.Final = {
     "raftcluster.apis.config.api": "Config",
     "raftcluster.greylist.api": "Greylist",
     "raftcluster.greylist.predecessors.move": "move_in",
+    "raftcluster.greylist.lists.pitfalls": "list_warning",
     "raftcluster.greylist.verdict": "Verdict",
     "raftcluster.apis.leases.api": "Leases",
     "raftcluster.apis.leases.holder": "Lease",
@@ -150,6 +153,7 @@ _HOMES: typing.Final = {
     "raftcluster.records.events.log": "read_events",
     "raftcluster.records.maillog.postgrey": "postgrey_lines",
     "raftcluster.records.report.figures": "greylist_report",
+    "raftcluster.records.maillog.selection": "select_logs",
     "raftcluster.records.report.page": "report_html",
     "raftcluster.records.report.postgreyreport": "postgreyreport_lines",
     "raftcluster.records.report.rows": "GreylistReport",

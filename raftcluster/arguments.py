@@ -7,7 +7,8 @@ import math
 import re
 import threading
 from collections.abc import Iterable
-from typing import Any, Final
+from ipaddress import ip_address, summarize_address_range
+from typing import IO, Any, Final
 
 from raftcluster.errors import Rejected
 
@@ -52,6 +53,19 @@ def to_names(given: Iterable[str]) -> list[str]:
     return [given] if isinstance(given, str) else list(given)
 
 
+def to_networks(given: str) -> list[str]:
+    """The networks that make up a range such as "192.0.2.10-192.0.2.20"; empty if it is no range. Raises `Rejected` if it is reversed."""
+    first, _, last = given.partition("-")
+    try:
+        ends: list[Any] = [ip_address(first.strip()), ip_address(last.strip())]
+    except ValueError:
+        return []
+    try:
+        return [str(network) for network in summarize_address_range(*ends)]
+    except (TypeError, ValueError):
+        raise invalid("range", given, "give two addresses of one IP version, the lower one first") from None
+
+
 def to_seconds(given: str, name: str) -> float:
     """The seconds of a duration such as "90", "5m", "1h30m" or "2 days"; an int if they are whole. `name` is the parameter's."""
     text = given.strip().lower()
@@ -76,6 +90,18 @@ def to_staleness(consistency: Any) -> float | None:
     return seconds
 
 
+def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> bytes:
+    """The content of a file or pipe. Raises `Rejected` if it cannot be read, or as soon as it has more than `most` bytes."""
+    name = name or str(getattr(file, "name", "<stdin>"))
+    try:
+        content = file.read(most + 1)
+    except OSError as error:
+        raise Rejected(f"{name} cannot be read: {error.strerror}", subject=name) from None
+    if len(content) > most:
+        raise Rejected(f"{name} has more than {most} bytes", subject=name, remedy=remedy)
+    return content
+
+
 def to_text(content: bytes) -> str:
     """The text of a file as people save it, with LF as its line end and without byte order marks.
 
@@ -83,7 +109,9 @@ def to_text(content: bytes) -> str:
     """
     if wide := wide_encoding(content):
         content = content.decode(wide, "replace").encode()
-    content = re.sub(rb"\r\r\n|\r\n?", b"\n", content.replace(codecs.BOM_UTF8, b""))
+    content = content.replace(codecs.BOM_UTF8, b"")
+    for line_end in (b"\r\r\n", b"\r\n", b"\r"):  # A regular expression takes 200 bytes of memory for each.
+        content = content.replace(line_end, b"\n")
     content = content.removesuffix(b"\x1a")  # DOS ends a file with it.
     try:
         return content.decode()

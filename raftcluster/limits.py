@@ -149,6 +149,12 @@ VERIFY_ROWS: Final = 4_096  # rows of each: 256 are expected
 VERIFY_TROUBLES: Final = 100  # damaged rows that a node names; it counts the others
 VERIFY_SECONDS: Final = 600.0  # default deadline
 
+# --- what commands read
+TYPED_BYTES: Final = 64 * KIB  # of a password, or a token with the comments before it
+HOST_LIST_BYTES: Final = 1 * MIB  # of a file of host names
+CARRIED_BYTES: Final = FRAME_BYTES  # of a request, a bundle, a tombstone or a value's file: each travels in one frame
+LOG_GAP_BYTES: Final = 256 * MIB  # of Postfix's log without a line end; a rotation can leave a hole of zeros
+
 # --- cluster
 VOTERS: Final = 9
 NAME_BYTES: Final = 253  # a DNS name
@@ -159,6 +165,8 @@ POLICY_LINE_BYTES: Final = 8_192  # one attribute of a policy request
 POLICY_ATTRIBUTES: Final = 100
 POLICY_UNSENT_BYTES: Final = 65_536  # answers that a client has not read; then its requests wait
 POLICY_CONNECTIONS: Final = 1_000
+OPEN_FILES: Final = 65_536  # that a service asks the system for
+RESERVED_FILES: Final = 512  # of them not for Postfix: for the disk, members, workers, look-ups and the web server
 POLICY_IDLE_SECONDS: Final = 600.0  # for clients that never end a request; Postfix keeps its connections
 MOVE_IN_BYTES: Final = 1_024 * MIB  # of a source after decompression: five million triplets in the longest format
 MOVE_IN_LINES: Final = 20_000_000  # of a source; each takes microseconds, so more are refused before any is parsed
@@ -185,6 +193,7 @@ SPF_MACROS: Final = 16  # a record with more is ignored: each may expand to a wh
 LIST_FILES: Final = 100  # that are imported, and as many that are being uploaded
 LIST_FILES_ENTRIES: Final = 250_000  # of all files: every node has them in memory, and indexes a file that has changed
 LIST_FILES_BYTES: Final = 32 * MIB  # of all files, which are read between two log entries; as many are being uploaded
+LIST_FILE_LINES: Final = 4 * LIST_FILES_ENTRIES  # with comments and empty lines
 LIST_PART_BYTES: Final = 192 * KIB  # a part of a file ends with the entry that exceeds it, and fits an operation
 LIST_FILE_PARTS: Final = 256  # enough for the largest file
 LIST_UPLOAD_SECONDS: Final = 600.0  # of cluster time without a new part, after which an upload is abandoned

@@ -157,4 +157,6 @@ class ClusterOverview(TypedDict):
     node: str
     members: list[OverviewRow]
     waiting: list[WaitingRow] | None
+    waiting_seconds: float
+    """The age up to which `waiting` is complete."""
     alarms: NotRequired[list[AlarmRow]]

@@ -35,6 +35,7 @@ from typing import Any, BinaryIO, Final
 
 from raftcluster import failpoints, forks
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
+from raftcluster.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
 
@@ -247,7 +248,7 @@ class DataDirectory:
 
 def _check_unused(root: Path) -> None:
     """Raise `StorageRefusal` for a directory with other files than those of an interrupted `create`."""
-    present = {entry.name for entry in root.iterdir()}
+    present = own_names(root)
     if "VERSION" in present:
         raise _taken(root)
     if strange := present - _UNFINISHED:
@@ -258,7 +259,7 @@ def _check_unused(root: Path) -> None:
 
 def _is_new(root: Path) -> bool:
     """True when nothing has been written since `create`, except unfinished files."""
-    names = {entry.name for entry in root.iterdir()} - _UNFINISHED - {"VERSION"}
+    names = own_names(root) - _UNFINISHED - {"VERSION"}
     return all(name.startswith(".") and name.endswith(".new") for name in names) and not any(
         entry for folder in _FOLDERS for entry in (root / folder).iterdir()
     )
@@ -269,13 +270,17 @@ def _taken(root: Path) -> StorageRefusal:
 
 
 def files_below(folder: Path) -> list[Path]:
-    """All files below a folder. Raises `OSError` for a folder that cannot be listed, which `Path.rglob` would take for an empty one."""
+    """All files below a folder, but the file system's. Raises `OSError` for a folder that cannot be listed, which `Path.rglob` would take for an empty one."""
 
     def on_error(error: OSError) -> None:
         if not isinstance(error, FileNotFoundError):  # removed meanwhile
             raise error
 
-    return sorted(Path(where, name) for where, _, names in os.walk(folder, onerror=on_error) for name in names)
+    files = []
+    for where, folders, names in os.walk(folder, onerror=on_error):
+        folders[:] = set(folders).difference(SYSTEM_NAMES)
+        files += [Path(where, name) for name in names if name not in SYSTEM_NAMES]
+    return sorted(files)
 
 
 def open_file(file: str | os.PathLike[str]) -> BinaryIO:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import lmdb
 
 from raftcluster import limits
-from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, StorageFailed, StorageRefusal
+from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
 
@@ -44,6 +45,11 @@ def database_names(transaction: Transaction) -> list[str]:
     return [key.removesuffix(b"\0").decode() for key in transaction.cursor().iternext(keys=True, values=False)]
 
 
+def _address_space() -> int:
+    """The limit of this process in bytes; 0 without one."""
+    return max(0, resource.getrlimit(resource.RLIMIT_AS)[0])
+
+
 class Environment:
     """An LMDB environment in a directory of its own.
 
@@ -61,7 +67,8 @@ class Environment:
             raise MissingPrivilege(f"cannot create {path}", subject=str(path), remedy="run as its owner") from error
         except OSError as error:
             raise StorageRefusal(f"cannot create {path}: {error.strerror}", subject=str(path)) from error
-        self._env = self._opened(map_bytes)
+        # The other environment, the threads and the heap need address space, too.
+        self._env = self._opened(min(map_bytes, (_address_space() or 4 * map_bytes) // 4))
         try:
             sync_directory(path)  # LMDB syncs its files but not their directory entries.
         except OSError as error:
@@ -151,6 +158,13 @@ class Environment:
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
         """Translate an error of LMDB, as described above."""
         reason = str(error)
+        is_unmapped = isinstance(error, lmdb.MemoryError)
+        if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (most := _address_space()):
+            return (StorageFailed if is_unmapped else StorageFull)(
+                f"{self.path} does not fit into its share of this process's address space of {most} bytes",
+                subject=str(self.path),
+                remedy="raise that limit (ulimit -v, LimitAS=) and restart the node",
+            )
         if isinstance(error, _FULL) or reason.endswith(os.strerror(errno.EDQUOT)):
             return disk.full(self.path, reason)
         if reason.endswith(os.strerror(errno.EIO)) and not disk.has_space(self.path):

@@ -43,7 +43,8 @@ mx1# raftcluster logs --since 2h --all-nodes
 ```
 
 The columns are time, node, `helo`, `client`, `sender`, `recipient`, `action`, `seconds_left` and `reason`. `--follow` continues
-with new entries, but not with those of hosts that join meanwhile. If a member does not answer, it is named and the exit code is 5. Entries have these fields; empty ones are
+with new entries, but not with those of hosts that join meanwhile. `--client`, `--sender` and `--recipient` select entries, with the patterns of
+[list files](greylisting.md#lists-as-files): `--sender example.net --recipient box@`. If a member does not answer, it is named and the exit code is 5. Entries have these fields; empty ones are
 left out:
 
 | field | meaning |

@@ -13,6 +13,7 @@ from io import BufferedIOBase
 from typing import Final
 
 from raftcluster import limits
+from raftcluster.errors import Rejected
 
 READ_BYTES: Final = 64 * limits.KIB  # at once; no line of Postfix is longer
 QUEUED_MAX: Final = 100_000  # messages whose delivery is awaited
@@ -48,8 +49,13 @@ def read_outgoing(log: BufferedIOBase) -> Iterator[list[tuple[bytes, bytes]]]:
 
 
 def _lines(log: BufferedIOBase) -> Iterator[list[bytes]]:
-    rest = b""
+    rest, gap = b"", 0
     while data := log.read1(READ_BYTES):
         *lines, rest = (rest[:READ_BYTES] + data).replace(b"\r", b"\n").split(b"\n")
+        gap = 0 if lines else gap + len(data)
+        if gap > limits.LOG_GAP_BYTES:
+            name = str(getattr(log, "name", "the log"))
+            text = f"{name} has no line end within {limits.LOG_GAP_BYTES} bytes"
+            raise Rejected(text, subject=name, remedy="give Postfix's log; `tr -d '\\0'` removes a hole from it")
         yield lines
     yield [rest]

@@ -8,7 +8,7 @@
                 a line with the names of the columns; one line per record; end,number,sha256
 
 Times are milliseconds of cluster time. Bytes of addresses that are no UTF-8 are escaped as by Python's `surrogateescape`. Under `privacy`
-network, sender and recipient are empty.
+network, sender and recipient are empty. In CSV an apostrophe stands before text that a spreadsheet would take for a formula.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -28,7 +29,7 @@ from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.machines.greylist.record import NODE_BYTES, Record, inspect_record
-from raftcluster.machines.greylist.rules import Triplet, triplet_of
+from raftcluster.machines.greylist.rules import Triplet, key_of, triplet_of
 
 Format = Literal["jsonl", "csv"]
 MAGIC: Final = "raftcluster-greylist"
@@ -47,6 +48,9 @@ _FROM_CSV: Final[dict[str, Callable[[str], Any]]] = {
     "counters": json.loads,
 }
 """The conversions of columns that are no text."""
+_FORMULA: Final = re.compile(r"""(?:^|(?<=;))(?=['" ]*+[=+@-])""")
+"""The beginning of a formula, also for a spreadsheet that splits at semicolons. Apostrophes count, so that a guard can be undone."""
+_GUARD: Final = re.compile(r"""(?:^|(?<=;))'(?=['" ]*+[=+@-])""")
 
 Row = tuple[bytes, bytes]
 """A key and a packed record."""
@@ -226,6 +230,8 @@ def _record(
     if not all(type(each) is int for each in (first, last, expires)) or type(passed) is not bool:
         raise ValueError("has times that are no numbers, or has passed neither true nor false")
     triplet = Triplet(_raw(network), _raw(sender), _raw(recipient))
+    if "'" in sender + recipient and key_of(triplet.pack()).hex() != key:  # Earlier versions wrote no guards.
+        triplet = Triplet(*(_raw(_GUARD.sub("", each)) for each in (network, sender, recipient)))
     packed = triplet.pack() if any(triplet) else b""
     nodes = tuple((_raw(node).ljust(NODE_BYTES, b"\0"), deferred, passes) for node, deferred, passes in counters)
     if not all(type(count) is int for _, *counts in nodes for count in counts) or any(
@@ -258,6 +264,7 @@ def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = 
         ("no", "yes")[each] if type(each) is bool else json.dumps(each) if type(each) is list else each
         for each in values
     ]
+    cells = [_FORMULA.sub("'", each) if type(each) is str else each for each in cells]
     out = StringIO()
     csv.writer(out, lineterminator="\n").writerow([tag, *cells] if tag else cells)
     return out.getvalue()

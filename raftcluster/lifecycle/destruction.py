@@ -34,6 +34,7 @@ from raftcluster.records.events.system_log import SystemLog
 from raftcluster.storage.directory import DataDirectory, archive, refusals
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import Stream
+from raftcluster.volumes import SYSTEM_NAMES
 
 log = logging.getLogger("raftcluster.cluster")
 
@@ -107,7 +108,11 @@ class ClusterDestruction:
             f"keep the tombstone and the events in {kept}",
             "stop the node",
             f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete",
-            *(f"remove {each} ({_size(each)})" for each in sorted(directory.path.iterdir()) if each != kept),
+            *(
+                f"remove {each} ({_size(each)})"
+                for each in sorted(directory.path.iterdir())
+                if each != kept and each.name not in SYSTEM_NAMES
+            ),
             f"leave {directory.path} as it was: empty"
             if before.get("existed")
             else f"remove {' and '.join([str(directory.path), *before.get('made', [])])}",

@@ -46,10 +46,11 @@ from raftcluster.storage.directory import (
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
+from raftcluster.volumes import SYSTEM_NAMES
 
 FORMER: Final = "former"
 _STAYING: Final = frozenset(
-    ["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "maillog", "web", "lost+found"]
+    ["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "maillog", "web", *SYSTEM_NAMES]
 )
 """These belong to the host and not to the member, as the event log does."""
 

@@ -47,6 +47,7 @@ from raftcluster.storage.directory import (
     refusals,
     sync_directory,
 )
+from raftcluster.volumes import own_names
 
 MARKER: Final = "DESTROYED"
 _FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
@@ -183,7 +184,7 @@ def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
 
 def is_wiped(path: str | os.PathLike[str]) -> bool:
     """True if nothing but the marker and the archive is left."""
-    return {each.name for each in Path(path).iterdir()} <= {MARKER, DESTROYED}
+    return own_names(Path(path)) <= {MARKER, DESTROYED}
 
 
 def wipe(
@@ -203,7 +204,7 @@ def wipe(
         return
     before = read_marker(root).before
     kept = (*_FIRST, MARKER, DESTROYED)
-    for name in (*_FIRST, *sorted(each.name for each in root.iterdir() if each.name not in kept)):
+    for name in (*_FIRST, *sorted(own_names(root).difference(kept))):
         failpoints.reach("destroy.wipe")
         target = root / name
         if target.is_dir() and not target.is_symlink():

@@ -130,6 +130,13 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
     return [each for each in newest.values() if each][: limits.ACTIVITY_DEFERRALS]
 
 
+def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
+    """The age up to which the result of `waiting_senders` has all mail that waits."""
+    lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
+    cuts = [max(ages) for ages in lists if len(ages) >= limits.ACTIVITY_DEFERRALS]
+    return min([limits.ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])
+
+
 @lru_cache(2 * limits.ACTIVITY_PASSES)
 def _envelope(sender: str | bytes, recipient: str | bytes) -> int:
     """A number that all attempts of a mail share, from whichever client they come."""

@@ -11,7 +11,7 @@ from typing import TypedDict
 
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError
-from raftcluster.node.activity import Activity, LatestChecks, waiting_senders
+from raftcluster.node.activity import Activity, LatestChecks, complete_seconds, waiting_senders
 from raftcluster.status import ClusterOverview, NodeStatus, OverviewRow, Presence, Rates
 from raftcluster.transport.handshake import STATUS
 from raftcluster.transport.mesh import Mesh
@@ -60,12 +60,14 @@ class Overview:
             else:
                 state: Presence = "silent" if row["id"] in able else "older" if row["id"] in links else "unlinked"
                 members.append({**row, "state": state, "status": None, "rates": None})
+        waiting = waiting_senders(latest)
         return {
             "time": time.time(),
             "cluster": status["cluster"],
             "node": status["id"],
             "members": members,
-            "waiting": waiting_senders(latest) if own["latest"] else None,
+            "waiting": waiting if own["latest"] else None,
+            "waiting_seconds": complete_seconds(latest, waiting),
         }
 
     def serve(self, stream: Stream) -> None:

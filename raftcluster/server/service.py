@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
+import resource
+import sys
 import time
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -35,6 +37,21 @@ READY_SECONDS: Final = 10.0
 class _Added(OptionalStatus, total=False):
     warnings: list[str]
     """The node's, and those of the policy server."""
+
+
+def _policy_connections() -> int:
+    """Raise this process's limit of open files as far as it may. Returns the number of them that Postfix may take."""
+    files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files = max(files, min(hard, limits.OPEN_FILES))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
+    connections = min(limits.POLICY_CONNECTIONS, max(files - limits.RESERVED_FILES, files // 2))
+    if connections < limits.POLICY_CONNECTIONS:
+        log.warning(
+            "with %d open files there is room for %d policy connections: raise the limit (ulimit -n, LimitNOFILE=)",
+            files,
+            connections,
+        )
+    return connections
 
 
 class Service:
@@ -83,6 +100,7 @@ class Service:
     def __enter__(self) -> Self:
         self._pid = os.getpid()
         malloc.lean()
+        connections = _policy_connections()
         with ExitStack() as starting:
             starting.enter_context(malloc.rare_collections())
             self.node = node = self._open()
@@ -105,7 +123,7 @@ class Service:
                 starting.callback(serving.close)
             if self._listen is not None and not node.is_arbiter:
                 self._wait_ready()
-                server = PolicyServer(node.greylist, self._listen, deadline=self._deadline)
+                server = PolicyServer(node.greylist, self._listen, deadline=self._deadline, connections=connections)
                 server.start()
                 starting.callback(server.close)
                 self._policy = server
@@ -146,7 +164,7 @@ class Service:
         try:
             from raftcluster.server.web.server import WebServer
         except ModuleNotFoundError as error:
-            remedy = "install raftcluster with its extra: pip install '.[web]'"
+            remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
             raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
 
         def status() -> NodeStatus:

@@ -129,3 +129,52 @@ def test_a_printed_time_can_be_typed_again(name: str) -> None:
         for seconds in (summer_ends - 1_800, summer_ends + 1_800):
             assert Time()(output.moment(seconds * 1000)) == Time()(output.stamp(seconds)) == seconds
         assert time.localtime(Time()("9:05"))[3:5] == time.localtime(Time()("yesterday 9:05"))[3:5] == (9, 5)
+
+
+def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
+    def stored(change: str) -> object:
+        done = run(service, "greylist", "settings", change, "--json")
+        return json.loads(done.stdout)[change.partition("=")[0]] if done.exit_code == 0 else done.stderr
+
+    wanted = {"spf=off": "off", "spf=null": "pool", 'spf="off"': "off", "text=450": "450", "header=yes": "yes"}
+    wanted |= {"pools=OFF": False, "pools=1": True, "auto_allow=0": 0, "delay=90.5": 90.5}
+    assert {change: stored(change) for change in wanted} == wanted
+    assert "not 'no'" in str(stored("spf=no")) and "not 'off'" in str(stored("auto_allow=off"))
+    assert "training=on" in str(stored("enabled=false"))
+
+
+def test_what_one_command_prints_the_next_takes(service: Service) -> None:
+    mails = [("192.0.2.7", "bounce-12@mx.example.net"), ("2001:db8::7", ""), ("198.51.100.7", "anna@other.example")]
+    for client, sender in mails:
+        service.node.greylist.check(client=client, sender=sender, recipient="box+a@example.org")
+    assert service.node.maillog.flush()
+
+    def clients(*words: str) -> list[str]:
+        return [json.loads(line)["client"] for line in run(service, "logs", "--json", *words).stdout.splitlines()]
+
+    for line in run(service, "greylist", "list", "--json").stdout.splitlines():
+        network, sender, recipient = (json.loads(line)[name] or "-" for name in ("network", "sender", "recipient"))
+        explained = run(service, "greylist", "explain", "--json", network, sender, f"A Box <{recipient}>")
+        assert json.loads(explained.stdout)["rule"] == "early"
+        assert len(clients("--client", network, "--sender", sender, "--recipient", recipient)) == 1
+    assert clients("--sender", "@example.net") == clients("--client", "unknown[192.0.2.7]") == ["192.0.2.7"]
+    assert clients("--sender", "anna@", "--client", "192.0.2.7") == [] and len(clients("--recipient", "box@")) == 3
+    assert run(service, "logs", "--client", "192.0.2.300").exit_code == 4
+    assert run(service, "greylist", "forget", "--sender", "from=<>,").stdout.startswith("1 ")
+
+
+def test_entries_as_they_are_pasted(service: Service) -> None:
+    def entries() -> set[str]:
+        return {f"{each['kind']} {each['pattern']}" for each in service.node.greylist.lists.show()["entries"]}
+
+    typed = [("sender", "Anna Berg <anna@example.net>"), ("sender", "@example.com"), ("client", "192.0.2.3-192.0.2.7")]
+    assert [run(service, "greylist", "lists", "add", "allow", *each).stderr for each in typed] == [""] * 3
+    assert entries() == {
+        "sender anna@example.net",
+        "sender-domain example.com",
+        "client 192.0.2.3/32",
+        "client 192.0.2.4/30",
+    }
+    assert [run(service, "greylist", "lists", "remove", "allow", *each).exit_code for each in typed] == [0] * 3
+    assert entries() == set()
+    assert "write a network" in run(service, "greylist", "lists", "add", "allow", "client-name", "192.0.2.7").stderr

@@ -96,3 +96,16 @@ def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None
     assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr and "last index" in wrong.stdout
     needless = run(tmp_path / "new", "recover", "--confirm", "mail")
     assert needless.exit_code == 4 and "needs no other member" in needless.stderr
+
+
+def test_a_backup_through_a_pipe_into_a_fresh_volume(served: Path, tmp_path: Path) -> None:
+    def piped(directory: Path, content: bytes, *words: str) -> Result:
+        return CliRunner().invoke(main, ["-C", str(directory), *words], input=content)
+
+    content = run(served, "backup", "-").stdout_bytes
+    assert value(piped(tmp_path, content, "backup", "verify", "-", "--json"))["members"] == ["mx1"]
+    (tmp_path / "lost+found").mkdir()
+    restore = ["restore", "-", "--node", "mx2", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--no-firewall"]
+    assert "truncated" in piped(tmp_path, content[:-1], *restore).stderr
+    restored = piped(tmp_path, content, *restore)
+    assert restored.exit_code == 0 and "backup schedule" in restored.stderr

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -11,8 +14,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from raftcluster import limits
 from raftcluster.cli.common import read_token
 from raftcluster.cli.main import main
+from raftcluster.membership.joining.join import BUNDLE
 from raftcluster.server.call_server import ControlServer
 from tests.support.clusters import Cluster
 
@@ -95,3 +100,55 @@ def test_a_bad_host_is_named_by_line() -> None:
 def test_a_token_in_any_encoding(encoding: str, text: str) -> None:
     with CliRunner().isolation(text.encode(encoding)):
         assert read_token() == "rc1.a.b"
+
+
+@pytest.mark.parametrize("text", ["two\nlines\n", "no end", "\x1b[1mbold\r\n\n"])
+def test_a_text_comes_back_as_it_was(directory: Path, text: str) -> None:
+    set_value(directory, text.encode(), "--text")
+    get = ["-C", str(directory), "config", "get", "local/a"]
+    assert CliRunner().invoke(main, [*get, "--raw"]).stdout_bytes == text.encode()
+    assert CliRunner().invoke(main, get).stdout_bytes == text.removesuffix("\n").encode() + b"\n"
+
+
+@pytest.mark.parametrize("size", [limits.CONFIG_VALUE_BYTES + 1, limits.CARRIED_BYTES, limits.CARRIED_BYTES + 1])
+def test_a_large_value_is_refused_with_the_limit_of_values(directory: Path, size: int) -> None:
+    done = CliRunner().invoke(main, ["-C", str(directory), "config", "set", "a/b", "--file", "-"], input=b"x" * size)
+    assert done.exit_code == 4 and str(limits.CONFIG_VALUE_BYTES) in done.stderr
+
+
+READERS = {
+    "config set a/b --file /dev/zero": "more than 4194304 bytes",
+    "config set a/b --file -": "more than 4194304 bytes",
+    "add --from /dev/zero": "more than 1048576 bytes",
+    "add -": "more than 1048576 bytes",
+    "join 127.0.0.1:1 --no-firewall": "no token in its first",
+    "certs export --request /dev/zero out": "more than 4194304 bytes",
+    "certs import .": "more than 4194304 bytes",
+    "destroy --tombstone /dev/zero": "more than 4194304 bytes",
+    "greylist lists import /dev/zero": "more than 33554432 bytes",
+    "greylist lists import lines": "more than 1000000 lines",
+    "greylist import /dev/zero": "longer than any record",
+    "greylist learn /dev/zero": "no line end within",
+    "backup verify -": "does not begin as one",
+    "backup verify block": "a block has more than",
+}
+EACH = """
+import resource, sys
+from raftcluster.cli.main import main
+resource.setrlimit(resource.RLIMIT_DATA, (10**9, 10**9))
+for command in sys.argv[2:]:
+    print(main(["-C", sys.argv[1], *command.split()], standalone_mode=False))
+"""
+
+
+def test_every_reader_refuses_beyond_its_limit_within_a_gigabyte(directory: Path, tmp_path: Path) -> None:
+    (tmp_path / "lines").write_bytes(b"ab\r" * (limits.LIST_FILES_BYTES // 3))
+    for name in ("block", BUNDLE):
+        (tmp_path / name).write_bytes(b"raftcluster backup 1\n\xff\xff\xff\xff")
+        os.truncate(tmp_path / name, 5 * limits.GIB)
+    with open("/dev/zero", "rb") as zeros:
+        command = [sys.executable, "-c", EACH, str(directory), *READERS]
+        done = subprocess.run(command, stdin=zeros, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    errors = done.stderr.splitlines()
+    assert len(errors) == len(READERS) and "0" not in done.stdout.split(), done.stderr
+    assert [error for error, wanted in zip(errors, READERS.values(), strict=True) if wanted not in error] == []

@@ -6,12 +6,14 @@ import signal
 import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.server.client import Client
+from raftcluster.storage.directory import files_below
 from tests.support import commands
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
@@ -141,3 +143,44 @@ def test_what_cannot_begin_says_why(tmp_path: Path, arguments: tuple[str, ...], 
     refused = run(tmp_path / "none", *arguments, given="no token\n")
     assert refused.returncode == code, refused.stderr
     assert "Traceback" not in refused.stderr
+
+
+@pytest.mark.parametrize(("files", "connections"), [("256:4096", 300), ("256:256", 128)])
+def test_under_limits_of_files_and_address_space_and_after_a_hangup(
+    directory: Path, tmp_path: Path, files: str, connections: int
+) -> None:
+    limited = ["prlimit", f"--nofile={files}", "--as=4000000000", *program()]
+    child = Child(
+        "mx1",
+        [*limited, "-C", str(directory), "serve", "--policy", f"unix:{tmp_path}/policy", "--deadline", "30s"],
+        tmp_path / "log",
+    )
+    with ExitStack() as stack:
+        stack.callback(child.kill)
+        eventually(lambda: child.alive() and answers(directory))
+        child.process.send_signal(signal.SIGHUP)
+        eventually(lambda: child.alive() and "SIGHUP is ignored" in child.tail())
+        first = stack.enter_context(PolicyClient(f"unix:{tmp_path}/policy"))
+        for _ in range(299):
+            stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(tmp_path / "policy"))
+        eventually(lambda: Client(directory / "control.sock").status()["policy"]["connections"] == connections)
+        assert first.ask().startswith("DEFER_IF_PERMIT")
+        eventually(lambda: "Rejected" in commands.run(directory, "logs").stdout)
+    assert "Traceback" not in child.tail()
+
+
+def test_the_top_of_a_volume_from_init_to_destroy(tmp_path: Path) -> None:
+    volume, (port,) = tmp_path / "volume", free_ports(1)
+    found = volume / "lost+found" / "#12"
+    found.parent.mkdir(parents=True)
+    found.touch()
+    made = commands.run(
+        volume, "init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{port}", "--no-firewall"
+    )
+    assert made.returncode == 0, made.stderr
+    assert found not in files_below(volume), "only root may read it"
+    with ExitStack() as stack:
+        stack.callback(serve(volume, tmp_path).kill)
+        assert "lost+found" not in commands.run(volume, "destroy", "--dry-run").stdout
+        assert commands.run(volume, "destroy", "--confirm", "mail").returncode == 0
+    assert sorted(volume.rglob("*")) == [found.parent, found]

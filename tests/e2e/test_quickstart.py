@@ -42,7 +42,11 @@ class Reader:
     def __init__(self, hosts: Hosts, postfix: Postfix, folder: Path, stack: ExitStack) -> None:
         self.hosts, self.postfix, self.folder, self.stack = hosts, postfix, folder, stack
         self.token = ""
-        (folder / "bin").mkdir()
+        for number in (1, 2):
+            (folder / f"bin{number}").mkdir()
+        # The second host uses the first one's installation.
+        (folder / "venv2").symlink_to("venv1")
+        (folder / "bin2/raftcluster").symlink_to(folder / "venv1/bin/raftcluster")
 
     def do(self, step: Step) -> None:
         """Run the command; it must succeed and print what the page shows."""
@@ -52,7 +56,7 @@ class Reader:
         if command == "postfix reload":
             self.postfix.reload()
             output = ""
-        elif command == "raftcluster serve":
+        elif command.startswith("raftcluster serve"):
             output = self.serve(number, words)
         else:
             output = self.run(number, command, words)
@@ -87,15 +91,15 @@ class Reader:
 
     def environment(self, number: int) -> list[str]:
         return [
-            f"PATH={self.folder / 'bin'}:{os.environ['PATH']}",
+            f"PATH={self.folder / f'bin{number}'}:{os.environ['PATH']}",
             f"RAFTCLUSTER_DIR={self.folder / f'data{number}'}",
             f"MAIL_CONFIG={self.postfix.configuration}",
         ]
 
     def here(self, text: str, number: int) -> str:
         for printed, used in (
-            ("/usr/local/lib/raftcluster", self.folder / "venv"),
-            ("/usr/local/bin", self.folder / "bin"),
+            ("/usr/local/lib/raftcluster", self.folder / f"venv{number}"),
+            ("/usr/local/bin", self.folder / f"bin{number}"),
             ("/usr/src/raftcluster", self.folder / "source"),
             ("/var/lib/raftcluster", self.folder / f"data{number}"),
             ("192.0.2.7", self.hosts.address(3)),

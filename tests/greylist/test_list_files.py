@@ -248,3 +248,40 @@ def test_wide_patterns_wait_for_their_feature() -> None:
     lists.add("allow", "sender-domain", "bücher.example")
     assert not machine.gate.is_enabled(FEATURE)
     assert lists.add("opt-out", "recipient", "postmaster@") == 2
+
+
+@pytest.mark.parametrize("line", ["192.0.2.3-192.0.2.7", "192.0.2.3 - 192.0.2.7 OK # ours"])
+def test_a_range_is_its_networks(line: str) -> None:
+    entries, (reversed_,) = parse(f"{line}\n192.0.2.9-192.0.2.8", "client", "allow")
+    assert [pattern for _, _, pattern in entries] == ["192.0.2.3/32", "192.0.2.4/30"]
+    assert "the lower one first" in reversed_.why
+
+
+@pytest.mark.parametrize(
+    ("about", "line", "why"),
+    [
+        ("client", r"/^192\.0\.2\.[0-9]+$/ OK", "write a network"),
+        ("client", r"/^(10|172)\.\d{1,3}\./", "write a network"),
+        ("client", r"/^2001:db8:/", "write a network"),
+        ("client", r"/^mx\d{,2}\.foo\.example$/", "write {0,N}"),
+        ("client", r"/\<mail\.foo\.example$/ OK", r"write \b"),
+        ("client", r"/\.bücher\.example$/", "xn--bcher-kva"),
+        ("sender", r"/^bounce-[0-9]+@foo\.example$/ OK", "see as bounce-#@foo.example"),
+        ("sender", r"/^a\+news@foo\.example$/ OK", "see as a@foo.example"),
+        ("sender", r"/\+news@/", "see as a@example.org"),
+        ("sender", "<a+news@foo.example> OK", "every sender that checks see as a@foo.example"),
+        ("client", r"/^mx\d{0,2}\.foo\.example$/", ""),
+        ("client", r"/([0-9]{1,3}[.-]){3}/", ""),
+        ("sender", r"/^(bounce-#|news\d+)(\+.*)?@foo\.example$/", ""),
+        ("sender", "Jörg@Foo.example.", ""),
+        ("sender", "<>", ""),
+        ("recipient", r"/^a\+news-\d+@/", ""),
+    ],
+)
+def test_a_line_that_matches_other_mail_here_is_named(
+    lists: GreylistLists, file: Path, about: str, line: str, why: str
+) -> None:
+    file.write_text(f"# first\n{line}")
+    report = lists.load(file, about=about)
+    assert report["taken"] == 1
+    assert [(each["line"], why in each["why"]) for each in report["warnings"]] == ([(2, True)] if why else [])

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import csv
 import itertools
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -687,3 +689,19 @@ def test_tombstones_in_the_normal_form_of_an_earlier_version_are_read(
     assert tombstones.ActiveTombstones(host.tables["greylist"], host.now).covers_client(0, b"") == ("client" in named)
     with pytest.raises(Rejected):
         Selection(named)
+
+
+@pytest.mark.parametrize("is_guarded", [True, False], ids=["now", "released"])
+def test_no_cell_of_an_export_is_a_formula(
+    host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_guarded: bool
+) -> None:
+    for text in ("=sum(a1)&a", "+a", "-a", "@a", " =a", "'=a", "''=a", "'a", "a;=b", 'a;"=b', "a;'=b"):
+        greylist.check(client="192.0.2.7", sender=f"{text}@x.example", recipient=f"{text}@example.org")
+    if not is_guarded:
+        monkeypatch.setattr(record_file, "_FORMULA", re.compile("(?!)"))
+    path = written(tmp_path, greylist, "csv")
+    cells = [cell for sign in ",;" for row in csv.reader(path.read_text().splitlines(), delimiter=sign) for cell in row]
+    assert any(cell.lstrip().startswith(tuple("=+-@")) for cell in cells) != is_guarded
+    there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
+    assert Greylist(there).records.load(path, strict=True)["joined"] == 11
+    assert image(there) == image(host)

@@ -70,6 +70,7 @@ def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster:
     tab(1)
     page.keyboard.type("LONG")
     expect(page.locator("#waiting tbody tr")).to_have_count(1)
+    expect(page.locator("#waiting-note")).to_contain_text("complete for the last 4 h")
     tab(2)
     page.keyboard.press("Enter")
     expect(page.locator("#report")).to_contain_text(MARKUP[:30])

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
+
 from raftcluster import codec, limits
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
-from raftcluster.node.activity import Activity, waiting_senders
+from raftcluster.node.activity import Activity, complete_seconds, waiting_senders
 
 NEW, PASSED = Verdict(action="defer", reason="new", seconds_left=300), Verdict(action="pass", reason="waited")
 
@@ -47,3 +49,14 @@ def test_any_sender_can_be_sent_and_read() -> None:
         activity.add(mail(sender), NEW)
     rows = waiting_senders({"mx1": codec.unpack(codec.pack(activity.latest()))})
     assert len(rows) == 5 and all(row["sender"].isprintable() and len(row["sender"]) < 2000 for row in rows)
+
+
+def test_a_list_that_is_cut_says_how_far_back_it_is_complete() -> None:
+    activity = Activity(itertools.count().__next__)
+    spans = []
+    for _ in range(2):
+        for number in range(limits.ACTIVITY_DEFERRALS - 1):
+            activity.add(mail(f"s{number}x@example.net"), NEW)
+        latest = {"mx1": activity.latest()}
+        spans.append(complete_seconds(latest, waiting_senders(latest)))
+    assert spans == [limits.ACTIVITY_WAIT_SECONDS, limits.ACTIVITY_DEFERRALS + 1]

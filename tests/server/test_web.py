@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -25,6 +25,7 @@ from raftcluster.cli.main import main
 from raftcluster.errors import AddressInUse, Refusal, Rejected
 from raftcluster.server.web import tokens
 from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.routes import TOKEN_HEADER
 from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
@@ -65,6 +66,15 @@ def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
     assert {web.get(path, token)[0] for path in PRIVATE for token in ("", "é", web.token[:-1])} == {401}
     assert web.get("/../web/secret", web.token)[0] == 404
     assert web.get("/overview", web.token, "POST")[0] == 405
+
+
+def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> None:
+    script = web.get("/page.js")[1]
+    assert TOKEN_HEADER in script and "Authorization" not in script
+    for token, status in ((web.token, 200), (web.token[:-1], 401)):
+        with closing(web.connect()) as connection:
+            connection.request("GET", "/overview", headers={"Authorization": "Basic YTpi", TOKEN_HEADER: token})
+            assert connection.getresponse().status == status
 
 
 def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> None:

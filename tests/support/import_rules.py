@@ -48,7 +48,10 @@ PACKAGES = {
     "server": "apis greylist lifecycle machines node records transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""
-CLI_IMPORTS = ("raftcluster", "raftcluster.arguments", "raftcluster.errors", "raftcluster.server.client")
+CLI_IMPORTS = (
+    "raftcluster",
+    *(f"raftcluster.{each}" for each in "arguments errors limits server.client volumes".split()),
+)
 """The command line uses the public API only."""
 
 MACHINES = "raftcluster.machines."

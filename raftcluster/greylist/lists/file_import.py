@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster import limits
-from raftcluster.arguments import invalid, to_text
+from raftcluster.arguments import invalid, read_limited, to_text
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.greylist.lists.file_syntax import ABOUT, Entries, guess_about, parse
+from raftcluster.greylist.lists.file_syntax import ABOUT, Entries, SkippedLine, guess_about, parse
 from raftcluster.machines.greylist.lists import rules
 from raftcluster.machines.greylist.lists.file_tables import FilePart, check_name
 from raftcluster.machines.greylist.lists.machine import CHANGE_ENTRIES
@@ -42,7 +42,8 @@ def load(
     under this name had, and the file has not, are kept, or with `sync` removed.
 
     Returns `name`, `about`, `revision`, the numbers of entries `taken`, `added`, `changed`, `removed` and `kept`, and the lines that were
-    `skipped`, each with `line`, `text` and `why`. Raises `Rejected` if the file is unreadable, or if all of its lines are skipped.
+    `skipped`, each with `line`, `text` and `why`; likewise `warnings`, about lines that were taken and match other mail than in their own
+    program. Raises `Rejected` if the file is unreadable or too large, or if all of its lines are skipped.
     """
     path = Path(path)
     name = path.name if name is None else name
@@ -54,7 +55,8 @@ def load(
         raise invalid("about", about, f"give one of {', '.join(ABOUT)}")
     effect = effect or (rules.OPT_OUT if about == rules.RECIPIENT else rules.ALLOW)
     rules.check_effect(effect, about)
-    taken, skipped = parse(text, about, effect)
+    warnings: list[SkippedLine] = []
+    taken, skipped = parse(text, about, effect, warnings.append)
     if skipped and not taken:
         raise Rejected(f"{path} has no entry; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
     if sync and before and not text.strip():  # A download that has failed leaves such a file.
@@ -78,6 +80,7 @@ def load(
         "kept": len(after) - len(taken),
         "revision": revision,
         "skipped": [each._asdict() for each in skipped],
+        "warnings": [each._asdict() for each in warnings],
     }
 
 
@@ -151,11 +154,11 @@ def _parts(entries: Entries) -> Iterator[FilePart]:
 def _read(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            content = file.read(limits.LIST_FILES_BYTES + 1)
+            content = read_limited(file, limits.LIST_FILES_BYTES, "shorten it")
     except OSError as error:
         raise Rejected(f"{path} cannot be read: {error.strerror}", subject=str(path)) from None
-    if len(content) > limits.LIST_FILES_BYTES:
-        raise Rejected(f"{path} has more than {limits.LIST_FILES_BYTES} bytes", subject=str(path), remedy="shorten it")
+    if max(content.count(b"\n"), content.count(b"\r")) > limits.LIST_FILE_LINES:
+        raise Rejected(f"{path} has more than {limits.LIST_FILE_LINES} lines", subject=str(path), remedy="shorten it")
     text = to_text(content)
     if "\0" in text:
         remedy = "unpack it; of a Postfix table give the source, not the .db"

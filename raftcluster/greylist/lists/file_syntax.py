@@ -5,19 +5,22 @@ One grammar reads all of them:
     pattern [action] [# comment]
 
 A line that would mean something else here than in its own program is skipped, with the reason: a guess could exempt mail that the file rejects.
+One that only matches other mail here is taken with a warning: see `pitfalls`.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from raftcluster import limits
+from raftcluster.arguments import to_networks
 from raftcluster.errors import Rejected
 from raftcluster.greylist.lists.networks import is_plain_network
 from raftcluster.greylist.lists.patterns import to_ascii, to_pattern
+from raftcluster.greylist.lists.pitfalls import list_warning
 from raftcluster.machines.greylist.lists import rules
 
 ABOUT: Final = (rules.CLIENT, rules.SENDER, rules.RECIPIENT)
@@ -26,7 +29,7 @@ Entries = dict[tuple[str, str, str], tuple[str, str]]
 """(list, kind, pattern) -> (effect, comment)."""
 
 _LINE: Final = re.compile(
-    r"""(?P<pattern> /\S+/[a-zA-Z]*(?=[\s#;]|$) | [^\s#;]+ )
+    r"""(?P<pattern> /\S+/[a-zA-Z]*(?=[\s#;]|$) | [0-9a-fA-F.:]++ [ \t]*+ - [ \t]++ [^\s#;]+ | [^\s#;]+ )
         (?P<action> [^#;]* )
         (?: [#;] (?P<comment>.*) )?""",
     re.VERBOSE,
@@ -36,6 +39,7 @@ _CONTINUATION: Final = re.compile(
     re.IGNORECASE,
 )
 """Postfix continues a line with an indented one. Other programs ignore indentation, so it counts only before an action."""
+_CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES  # hold the pattern and the action's beginning
 _GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|check_policy_service\s.*")
 _INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")  # They come with text from web pages.
 _NUMERIC: Final = re.compile(r"\[?[0-9][0-9.*/\]-]*|.*:.*")
@@ -51,7 +55,7 @@ _HINTS: Final = {
 
 
 class SkippedLine(NamedTuple):
-    """A line that is not taken."""
+    """A line that is not taken, or has a warning."""
 
     line: int
     text: str
@@ -72,13 +76,18 @@ def guess_about(file_name: str, text: str) -> str:
     return rules.CLIENT
 
 
-def parse(text: str, about: str, effect: str) -> tuple[Entries, list[SkippedLine]]:
-    """The entries of a file, and its other lines. `effect` is that of a line without an action."""
+def parse(
+    text: str, about: str, effect: str, on_warning: Callable[[SkippedLine], None] = lambda line: None
+) -> tuple[Entries, list[SkippedLine]]:
+    """The entries of a file, and its other lines. `effect` is that of a line without an action. Raises `Rejected` for too many."""
     entries: Entries = {}
-    skipped = []
+    skipped: list[SkippedLine] = []
     conditions = expressions = 0
     which, plain = rules.list_of(effect), (effect, "")
     for number, line in _lines(text):
+        if len(entries) > limits.LIST_FILES_ENTRIES or len(skipped) > limits.LIST_FILES_ENTRIES:
+            fault = f"the file has more than {limits.LIST_FILES_ENTRIES} entries, or as many other lines"
+            raise Rejected(fault, subject=f"line {number}", remedy="shorten it")
         kind = None if conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
         if kind and entries.setdefault((which, kind, line), plain) == plain:
             continue
@@ -91,16 +100,26 @@ def parse(text: str, about: str, effect: str) -> tuple[Entries, list[SkippedLine
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
             own = _effect(action.strip().lower(), effect) if action else effect
-            kind, pattern = _pattern(written, about)
-            expressions += (is_expression := rules.is_expression(pattern))
-            if is_expression and expressions > limits.LIST_EXPRESSIONS:
-                raise Rejected(f"a file takes {limits.LIST_EXPRESSIONS} regular expressions", remedy="use domains")
-            first, _ = entries.setdefault((rules.list_of(own), kind, pattern), (own, comment and _comment(comment)))
-            if first != own:
-                raise Rejected(f"an earlier line says {first}", remedy="remove one of them")
+            for kind, pattern in to_patterns(written, about):
+                expressions += (is_expression := rules.is_expression(pattern))
+                if is_expression and expressions > limits.LIST_EXPRESSIONS:
+                    raise Rejected(f"a file takes {limits.LIST_EXPRESSIONS} regular expressions", remedy="use domains")
+                first, _ = entries.setdefault((rules.list_of(own), kind, pattern), (own, comment and _comment(comment)))
+                if first != own:
+                    raise Rejected(f"an earlier line says {first}", remedy="remove one of them")
+                if (is_expression or kind == rules.SENDER) and (
+                    why := list_warning(kind, pattern if is_expression else _bare(written))
+                ):
+                    on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], why))
         except Rejected as error:
             skipped.append(SkippedLine(number, line[: rules.PATTERN_BYTES], str(error)))
     return entries, skipped
+
+
+def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
+    """Kind and normal form of a pattern, or of each network of a range. Raises `Rejected`."""
+    networks = to_networks(written) if about == rules.CLIENT and "-" in written else []
+    return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
@@ -111,7 +130,7 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
         if not stripped or stripped[0] in "#;":
             continue
         if pending and line[0].isspace() and _CONTINUATION.match(line):
-            pending = f"{pending.partition('#')[0]} {stripped}"
+            pending = f"{pending[:_CONTINUED_CHARACTERS].partition('#')[0]} {stripped}"
             continue
         if pending:
             yield begun, pending
@@ -158,9 +177,7 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
             raise Rejected("a regular expression is written /.../, without spaces and with no flag but i")
         kind = rules.CLIENT_NAME if is_client else about
         return kind, to_pattern(kind, expression)
-    written = written.removesuffix(",")
-    if (ends := written[:1] + written[-1:]) in ('""', "''") or (ends == "<>" and "@" in written):
-        written = written[1:-1]
+    written = _bare(written)
     if "@" in written or written == "<>":
         if is_client:
             raise Rejected("a mail address is no client", remedy="import it with --about sender or recipient")
@@ -175,6 +192,13 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
     if not _DOMAIN.fullmatch(domain):
         raise Rejected("it is no domain", remedy="write it as in example.org, or a regular expression as /.../")
     return domain_kind, domain
+
+
+def _bare(written: str) -> str:
+    """Without quotes, angle brackets and a comma."""
+    written = written.removesuffix(",")
+    ends = written[:1] + written[-1:]
+    return written[1:-1] if ends in ('""', "''") or (ends == "<>" and "@" in written) else written
 
 
 def _network(written: str) -> str:

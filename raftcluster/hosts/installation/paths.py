@@ -19,6 +19,8 @@ import hashlib
 from dataclasses import dataclass
 from typing import Final
 
+from raftcluster.volumes import SYSTEM_NAMES
+
 PREFIX: Final = "/opt/raftcluster"
 DIRECTORY: Final = "/var/lib/raftcluster"
 USER: Final = "raftcluster"
@@ -55,6 +57,7 @@ class HostPaths:
             "options": OPTIONS,
             "command": COMMAND,
             "log": LOG,
+            "system_names": " | ".join(SYSTEM_NAMES),
         }
         return {
             "unit": unit(self.program, self.directory, _OURS, f"{self.prefix}/uninstall destroyed"),
@@ -168,6 +171,7 @@ marker={directory}/DESTROYED
 if [ "${{1-}}" = destroyed ]; then
     [ -f $marker ] && [ ! -L $marker ] && grep -qF '"software": "{prefix}"' $marker || exit 0
     for each in {directory}/* {directory}/.[!.]*; do
+        case ${{each##*/}} in {system_names}) continue ;; esac
         case $each in $marker | {directory}/destroyed | "{directory}/*" | "{directory}/.[!.]*") ;; *) exit 0 ;; esac
     done
 fi

@@ -280,6 +280,8 @@ class BackupReader:
         length = int.from_bytes(head[:LENGTH_BYTES], "big")
         if len(head) < LENGTH_BYTES + SUM_BYTES or length > self.bytes - self._file.tell():
             raise _damaged(self._name, f"it is truncated at {self.bytes} bytes")
+        if length > limits.SNAPSHOT_BLOCK_BYTES:
+            raise _damaged(self._name, f"a block has more than {limits.SNAPSHOT_BLOCK_BYTES} bytes")
         payload = self._read(length)
         self.sum = hashlib.sha256(self.sum + payload).digest()
         if self.sum != head[LENGTH_BYTES:]:

@@ -36,6 +36,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from raftcluster import limits
+from raftcluster.arguments import read_limited
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageRefusal
 from raftcluster.membership import manifest_chain
@@ -59,7 +60,7 @@ from raftcluster.membership.node_record import cluster_fields, own_fields
 from raftcluster.membership.records import SCHEMA, rejected
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.migration import targets
-from raftcluster.storage.directory import DataDirectory, damaged, read_file, read_object, refusals
+from raftcluster.storage.directory import DataDirectory, damaged, open_file, read_object, refusals
 from raftcluster.transport.certificates import (
     Token,
     certificate_hash,
@@ -404,7 +405,8 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
     """
     file = Path(folder) / BUNDLE
     try:
-        bundle = Bundle.read(unpack(read_file(file)))
+        with open_file(file) as opened:
+            bundle = Bundle.read(unpack(read_limited(opened, limits.CARRIED_BYTES, "export it again", str(file))))
     except OSError as error:
         remedy = "name the folder that `raftcluster certs export` has written"
         raise StorageRefusal(f"{file}: {error.strerror}", subject=str(file), remedy=remedy) from error

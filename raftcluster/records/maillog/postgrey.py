@@ -33,7 +33,7 @@ def postgrey_lines(batches: Batches) -> Iterator[str]:
 
 
 def postgrey_text(entry: MailLogEntry) -> str:
-    """The text of postgrey's message."""
+    """The text of postgrey's message. Like postgrey it leaves out empty fields, and so the null sender."""
     is_deferred = entry.action in (REJECTED, NOT_VERIFIED)
     if entry.action == NOT_VERIFIED:
         reason = f"early-retry ({entry.seconds_left}s missing)"

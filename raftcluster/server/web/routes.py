@@ -32,6 +32,8 @@ HEADERS: Final = {
     "Server": "raftcluster",
     "X-Content-Type-Options": "nosniff",
 }
+TOKEN_HEADER: Final = "X-Raftcluster-Token"
+"""The page's place for its token, because a reverse proxy may need `Authorization` for a password."""
 REPORT_DAYS: Final = (1, 7)
 
 
@@ -118,8 +120,9 @@ class RouteHandler(RequestHandler):
     head = get
 
     def _scope(self) -> str | None:
-        scheme, _, token = self.request.headers.get("Authorization", "").partition(" ")
-        if scheme.lower() == "bearer":
+        scheme, _, bearer = self.request.headers.get("Authorization", "").partition(" ")
+        token = self.request.headers.get(TOKEN_HEADER, bearer if scheme.lower() == "bearer" else None)
+        if token is not None:
             return tokens.scope_of(token.strip(), tokens.secret(self._node), time.time())
         certificate = self.request.get_ssl_certificate(binary_form=True)
         return tokens.PAGE if isinstance(certificate, bytes) and self._node.mesh.is_member(certificate) else None

@@ -26,7 +26,7 @@ const svg = (tag, ...rest) => fill(document.createElementNS("http://www.w3.org/2
 const sum = (values) => values.reduce((a, b) => a + b, 0);
 const number = (value) => value.toLocaleString("en", { maximumFractionDigits: Math.abs(value) < 100 ? 1 : 0 });
 const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
-const span = (seconds) => (seconds < 90 ? `${Math.round(seconds)} s` : `${Math.round(seconds / 60)} min`);
+const span = (seconds) => (seconds < 90 ? `${Math.round(seconds)} s` : seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`);
 const clock = (seconds) => new Date(1000 * seconds).toLocaleTimeString();
 const worst = (alarms) => Math.max(0, ...alarms.map((each) => LEVELS.indexOf(each.level)));
 const mean = (counts, end = counts.length) => sum(counts.slice(end - MEAN_SECONDS, end)) / MEAN_SECONDS;
@@ -150,7 +150,8 @@ function showWaiting() {
   const rows = (overview.waiting ?? []).filter((each) =>
     [each.sender, each.recipient, each.client, each.client_name].join(" ").toLowerCase().includes(wanted));
   const cell = (text, detail) => html("td", {}, text, html("small", {}, detail));
-  const note = rows.length ? `${count(rows.length, "mail")} lately deferred and not passed since, newest first.` : `No recently deferred mail ${wanted ? "matches" : "is waiting"}.`;
+  const found = rows.length ? `${count(rows.length, "mail")} lately deferred and not passed since, newest first.` : `No listed mail ${wanted ? "matches" : "is waiting"}.`;
+  const note = `${found} The list is complete for the last ${span(overview.waiting_seconds)}; to find older mail: raftcluster logs --all-nodes --sender ADDRESS`;
   show("waiting-note", overview.waiting ? note : "Not shown, because the setting privacy is on.");
   byId("waiting").hidden = !rows.length;
   show("waiting", html("table", {},
@@ -201,7 +202,7 @@ class Refused extends Error {}
 
 async function get(path, signal) {
   const token = sessionStorage.getItem("token");
-  const response = await fetch(path, { signal, headers: token ? { Authorization: `Bearer ${encodeURIComponent(token)}` } : {} });
+  const response = await fetch(path, { signal, headers: token ? { "X-Raftcluster-Token": encodeURIComponent(token) } : {} });
   const text = await response.text();
   if (response.ok) return text;
   throw [401, 403].includes(response.status) ? new Refused(text) : new Error(text);
