@@ -177,6 +177,7 @@ def recover(is_preview: bool, confirm: str | None, force: bool, reason: str) -> 
         f"{done.generation}); start it with: raftcluster -C {data_directory()} serve"
     )
     others = [
-        f"{name} has to join again, with an empty data directory: raftcluster invite {name}" for name in done.removed
+        f"{name} has to join again: raftcluster invite {name}, then there raftcluster rejoin --invited ADDRESS"
+        for name in done.removed
     ]
     output.result(asdict(done), "\n".join([begun, *others]))

@@ -30,7 +30,9 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], reason: str) -> No
 
 
 def _show_invitation(invited: dict[str, Any]) -> None:
-    click.echo(f"On {invited['name']} run:  raftcluster join {output.address(invited)}", err=True)
+    click.echo(
+        f"On {invited['name']} run:  raftcluster join {output.address(invited)} --node {invited['name']}", err=True
+    )
     click.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     click.echo(invited["token"])
 

@@ -44,6 +44,7 @@ LINK_IDLE_SECONDS: Final = 5.0  # a link without a byte for so long is dead: hea
 PING_SECONDS: Final = 1.0  # between measurements of the round trip, which also keep an idle link alive
 DIAL_MIN_SECONDS: Final = 0.050  # first pause between two attempts to reach a peer
 DIAL_MAX_SECONDS: Final = 0.5  # longest pause, so that a peer that returns is linked within it
+REVERSE_DIAL_SECONDS: Final = 0.75  # without a link, until the smaller id dials too: more than DIAL_MAX_SECONDS
 REFUSED_SECONDS: Final = 2.0  # longest pause after a refusal, because each attempt costs a handshake
 STREAMS: Final = 8  # snapshot streams served at once
 JOIN_STREAMS: Final = 4  # of peers without a certificate, and as many of members

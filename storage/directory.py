@@ -62,6 +62,9 @@ _NODE: Final[dict[str, type]] = {
     "lab": bool,
 }
 """The fields of every node.json, and their types."""
+_NEW: Final = (
+    "raftcluster init or join; a member that has lost its data joins with a token of raftcluster members replace"
+)
 
 
 class DataDirectory:
@@ -122,7 +125,7 @@ class DataDirectory:
                 version = read_file(root / "VERSION").decode("utf-8", "replace")[:80].strip()
             except (FileNotFoundError, NotADirectoryError) as error:
                 raise StorageRefusal(
-                    f"{root} is no data directory", subject=str(root), remedy="create it: raftcluster init or join"
+                    f"{root} is no data directory", subject=str(root), remedy=f"create it: {_NEW}"
                 ) from error
             if version != VERSION:
                 raise DataVersion(
@@ -214,9 +217,7 @@ class DataDirectory:
         file = self.path / "node.json"
         node = read_object(file)
         if node is None:
-            raise StorageRefusal(
-                f"{self.path} belongs to no node yet", subject=str(file), remedy="raftcluster init or join"
-            )
+            raise StorageRefusal(f"{self.path} belongs to no node yet", subject=str(file), remedy=_NEW)
         check_node(node, file)
         return node
 

@@ -38,7 +38,15 @@ sends is authenticated, each of its frames has at most `HELLO_BYTES`, and the ex
 class Acceptor:
     """Authenticates the connections of `Listener`; passes links to `on_link` and other streams to their handlers."""
 
-    def __init__(self, trust: Trust, log: RefusalLog, on_link: Callable[[PeerConnection], None]) -> None:
+    def __init__(
+        self,
+        trust: Trust,
+        log: RefusalLog,
+        on_link: Callable[[PeerConnection], None],
+        check_instance: Callable[[PeerConnection, float], None],
+    ) -> None:
+        """`check_instance(connection, deadline)` raises `Refused` for a copy of a linked member."""
+        self._check_instance = check_instance
         self.handlers: Handlers = {}
         """Set before the first connection. A kind without a handler is refused."""
         self._trust = trust
@@ -123,16 +131,18 @@ class Acceptor:
         """Exchange hellos and return the kind of connection. A link has been passed on then."""
         peer = self._trust.admit(certificate)
         stream.authenticated(certificate, peer.label)
-        theirs = handshake.check_hello(
-            self._trust.hello(RAFT), stream.receive(deadline - time.monotonic()), (RAFT, *self.handlers)
-        )
-        kind: str = theirs["kind"]
-        if kind == RAFT:
+        theirs = stream.receive(deadline - time.monotonic())
+        kinds = (RAFT, JOIN) if handshake.is_reverse(theirs) else (RAFT, *self.handlers)
+        theirs = handshake.check_hello(self._trust.hello(RAFT), theirs, kinds)
+        if theirs["kind"] == RAFT:
             handshake.check_direction(peer.node_id, self._trust.node_id, self._trust.label)
+        kind: str = RAFT if handshake.is_reverse(theirs) else theirs["kind"]
+        connection = PeerConnection(stream, certificate, theirs, credentials.identity.generation, dialled=False)
+        self._check_instance(connection, deadline)
         stream.decoder.lift_limits()
         if kind == RAFT:
             stream.send(self._trust.hello(RAFT), deadline - time.monotonic())
-            self._on_link(PeerConnection(stream, certificate, theirs, credentials.identity.generation, dialled=False))
+            self._on_link(connection)
         return kind
 
     def _greet_joiner(self, stream: Stream, credentials: Credentials, host: str, deadline: float) -> str:

@@ -169,35 +169,35 @@ def pem_of(der: bytes) -> bytes:
         raise Rejected("not a certificate", subject="certificate") from error
 
 
-def verify_root(
-    root_pem: bytes, *, at: datetime.datetime | None = None, allow_expired: bool = False
-) -> tuple[str, int]:
+def verify_root(root_pem: bytes, *, at: datetime.datetime | None = None, check_dates: bool = True) -> tuple[str, int]:
     """Verify form, signature and dates (`at`, by default now) of a root; return (cluster id, generation). Raises `Rejected`.
 
     Only a token or an endorsed manifest proves that it is the root of the intended cluster.
     """
     root = _certificate(root_pem)
     subject = _root_subject(root)
-    _check_dates(root, f"root of generation {subject[1]}", at, allow_expired)
+    if check_dates:
+        _check_dates(root, f"root of generation {subject[1]}", at)
     _check_issued(root, root)
     return subject
 
 
 def verify_leaf(
-    certificate_pem: bytes, root_pem: bytes, *, at: datetime.datetime | None = None, allow_expired: bool = False
+    certificate_pem: bytes, root_pem: bytes, *, at: datetime.datetime | None = None, check_dates: bool = True
 ) -> SubjectId:
     """Verify the chain of a leaf to `root_pem` and its dates (`at`, by default now); return its subject. Raises `Rejected`.
 
-    `allow_expired` is for members among themselves: see `tls`.
+    Members among themselves do not `check_dates`: see `tls`.
     """
-    cluster_id, generation = verify_root(root_pem, at=at, allow_expired=allow_expired)
+    cluster_id, generation = verify_root(root_pem, at=at, check_dates=check_dates)
     leaf, root = _certificate(certificate_pem), _certificate(root_pem)
     _check_issued(leaf, root)
     subject = _subject(leaf)
     if (subject.cluster_id, subject.generation) != (cluster_id, generation):
         other = f"{cluster_id}, generation {generation}"
         raise Rejected(f"certificate of {subject} was issued by the root of {other}", subject=str(subject))
-    _check_dates(leaf, f"certificate of {subject}", at, allow_expired)
+    if check_dates:
+        _check_dates(leaf, f"certificate of {subject}", at)
     return subject
 
 
@@ -469,11 +469,11 @@ def _check_issued(certificate: x509.Certificate, issuer: x509.Certificate) -> No
         raise Rejected("the certificate was not issued by this root", subject="certificate") from error
 
 
-def _check_dates(certificate: x509.Certificate, what: str, at: datetime.datetime | None, allow_expired: bool) -> None:
+def _check_dates(certificate: x509.Certificate, what: str, at: datetime.datetime | None) -> None:
     now = at or datetime.datetime.now(datetime.UTC)
     first, last = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     remedy = "check the clock; a running majority renews certificates by itself"
     if now < first:
         raise Rejected(f"{what} is valid from {first:%Y-%m-%d %H:%M} UTC on", subject=what, remedy=remedy)
-    if now > last and not allow_expired:
+    if now > last:
         raise Rejected(f"{what} expired at {last:%Y-%m-%d %H:%M} UTC", subject=what, remedy=remedy)

@@ -1,4 +1,7 @@
-"""The client side of a connection: to a member, with a certificate; or, to join, without one."""
+"""The client side of a connection: to a member, with a certificate; or, to join, without one.
+
+`origin` is the host at which the caller listens: see `sockets.dial`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import Any
 from raftcluster import limits
 from raftcluster.errors import FrameError, LinkRefused, Rejected, Unavailable
 from raftcluster.transport import certificates, handshake, sockets, tls
-from raftcluster.transport.handshake import JOIN
+from raftcluster.transport.handshake import JOIN, RAFT
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import Socket
@@ -20,26 +23,32 @@ from raftcluster.transport.tls import Channel
 from raftcluster.transport.trust import PeerConnection, Trust
 
 
-def dial_member(trust: Trust, node_id: str, kind: str, on_socket: Callable[[Socket], None]) -> PeerConnection:
+class NoReverseLink(Exception):
+    """The peer's version takes no link from a smaller id."""
+
+
+def dial_member(
+    trust: Trust, node_id: str, kind: str, on_socket: Callable[[Socket], None], origin: str = ""
+) -> PeerConnection:
     """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`; `on_socket` as in `sockets.dial`.
 
-    Raises `Refused` when either side refuses, `OSError` or `Unavailable` when the member cannot be reached.
+    Raises `Refused` when either side refuses, `OSError` or `Unavailable` when the member cannot be reached; `NoReverseLink`.
     """
     peer = trust.peers.get(node_id)
     if peer is None:
         raise Refused("not-a-member", f"{trust.label(node_id)} is not a member", subject=node_id)
     try:
-        return _dial_member(trust, peer, kind, on_socket)
+        return _dial_member(trust, peer, kind, on_socket, origin)
     except Refused as refused:
         if refused.reason == "untrusted" and not refused.by_peer:
-            _check_cluster(trust, peer.address)
+            _check_cluster(trust, peer.address, origin)
         raise
 
 
-def _check_cluster(trust: Trust, address: Address) -> None:
+def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
     """Refuse with a better reason when the untrusted root is another cluster's, by that cluster's own statement."""
     try:
-        stream = _dial(address, tls.unverified())
+        stream = _dial(address, origin, tls.unverified())
     except (Unavailable, Rejected):
         return
     theirs = stream.greeting.get("cluster")
@@ -53,10 +62,12 @@ def _check_cluster(trust: Trust, address: Address) -> None:
         )
 
 
-def _dial_member(trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socket], None]) -> PeerConnection:
+def _dial_member(
+    trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socket], None], origin: str
+) -> PeerConnection:
     deadline, node_id = time.monotonic() + limits.HANDSHAKE_SECONDS, peer.node_id
     credentials = trust.credentials
-    stream = Stream(sockets.dial(peer.address, deadline, on_socket), credentials.client_channel())
+    stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin), credentials.client_channel())
     with _closed_on_error(stream):
         stream.handshake(deadline)
         certificate = credentials.verify(stream.channel)
@@ -69,9 +80,14 @@ def _dial_member(trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socke
                 subject=node_id,
             )
         trust.admit(certificate)
-        ours = trust.hello(kind)
+        is_reverse = kind == RAFT and trust.node_id < node_id
+        ours = trust.hello(kind) | (handshake.REVERSE if is_reverse else {})
         stream.send(ours, deadline - time.monotonic())
-        theirs = handshake.check_hello(ours, stream.receive(deadline - time.monotonic()), (kind,))
+        theirs = handshake.check_hello(
+            ours, stream.receive(deadline - time.monotonic()), (kind, JOIN) if is_reverse else (kind,)
+        )
+        if theirs["kind"] != kind:
+            raise NoReverseLink
     stream.authenticated(certificate, peer.label)
     stream.certificate = credentials.identity.certificate
     stream.decoder.lift_limits()
@@ -82,6 +98,7 @@ def dial_untrusted(
     address: Address,
     hello: Mapping[str, Any] | None = None,
     *,
+    origin: str = "",
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
 ) -> Stream:
     """Step 1 of joining: connect without trusting the server. `stream.greeting["root"]` is the root (PEM) that it claims to have.
@@ -90,7 +107,7 @@ def dial_untrusted(
     answers must prove themselves (endorsed manifests) or be compared with a token. `on_connecting` receives a function by which
     another thread can end the attempt. Raises `Unavailable`, `LinkRefused`, `FrameError`, or `Rejected` for an invalid certificate.
     """
-    stream = _dial(address, tls.unverified(), on_connecting)
+    stream = _dial(address, origin, tls.unverified(), on_connecting)
     with _closed_on_error(stream):
         if not isinstance(stream.greeting["root"], bytes):
             raise Refused("hello", f"{sockets.text(address)} has sent no root", subject=sockets.text(address))
@@ -99,27 +116,29 @@ def dial_untrusted(
     return stream
 
 
-def dial_any_cluster(address: Address) -> Stream:
+def dial_any_cluster(address: Address, origin: str = "") -> Stream:
     """Connect for a public question to a node of any cluster and product, by stating the ones that it states itself. Raises as
     `dial_untrusted` does."""
-    stream = _dial(address, tls.unverified())
+    stream = _dial(address, origin, tls.unverified())
     with _closed_on_error(stream):
         about = {name: stream.greeting.get(name) for name in ("product", "schema")}
         _exchange_hellos(stream, stream.greeting.get("cluster"), about)
     return stream
 
 
-def dial_rooted(address: Address, root: bytes, hello: Mapping[str, Any], *, allow_expired: bool = False) -> Stream:
+def dial_rooted(
+    address: Address, root: bytes, hello: Mapping[str, Any], *, origin: str = "", check_dates: bool = True
+) -> Stream:
     """Step 2 of joining: connect to a node with a certificate of this root (PEM). `hello` has the joiner's product and schema.
 
-    `stream.peer` and `stream.peer_certificate` identify the node. `allow_expired` is for a member that asks for readmission.
+    `stream.peer` and `stream.peer_certificate` identify the node. A member that asks for readmission does not `check_dates`.
     Raises as `dial_untrusted` does.
     """
-    stream = _dial(address, tls.rooted(root, check_dates=not allow_expired))
+    stream = _dial(address, origin, tls.rooted(root, check_dates=check_dates))
     with _closed_on_error(stream):
         try:
             assert stream.peer_certificate is not None, "TLS has required one"
-            subject = certificates.verify_leaf(stream.peer_certificate, root, allow_expired=allow_expired)
+            subject = certificates.verify_leaf(stream.peer_certificate, root, check_dates=check_dates)
             _exchange_hellos(stream, subject.cluster_id, hello)
         except (LinkRefused, FrameError):
             raise
@@ -130,17 +149,21 @@ def dial_rooted(address: Address, root: bytes, hello: Mapping[str, Any], *, allo
 
 
 def _dial(
-    address: Address, channel: Channel, on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None
+    address: Address,
+    origin: str,
+    channel: Channel,
+    on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
 ) -> Stream:
     """Connect without a client certificate and receive the server's greeting."""
     deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
     where = sockets.text(address)
     try:
-        sock = sockets.dial(address, deadline, lambda sock: on_connecting(partial(sockets.abort, sock)))
+        sock = sockets.dial(address, deadline, lambda sock: on_connecting(partial(sockets.abort, sock)), origin)
     except OSError as error:
-        raise Unavailable(
-            f"cannot reach {where}: {error}", subject=where, remedy="is raftcluster running there?"
-        ) from error
+        remedy = "is raftcluster running there?"
+        if isinstance(error, TimeoutError) and (sources := _sources(origin, address[0])):
+            remedy += f" Its firewall must admit {sources}, from which this host connects: invite NAME --address"
+        raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
     stream = Stream(sock, channel)
     with _closed_on_error(stream):
         try:
@@ -157,6 +180,11 @@ def _dial(
         der = channel.peer_certificate()
         stream.peer_certificate = certificates.pem_of(der) if der else None
     return stream
+
+
+def _sources(origin: str, host: str) -> str:
+    found = (each or sockets.source(far) for far in sockets.addresses(host) for each in sockets.origins(origin, far))
+    return " or ".join(dict.fromkeys(filter(None, found)))
 
 
 def _exchange_hellos(stream: Stream, cluster_id: str, about: Mapping[str, Any]) -> None:

@@ -26,6 +26,11 @@ JOIN: Final = "join"
 MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, LOGS, STATUS)
 """The kinds of connection that need a member's certificate."""
 KINDS: Final = (*MEMBERS, JOIN)
+REVERSE: Final = {"kind": JOIN, "link": True}
+"""In the hello of a link that the smaller id opens. A node that takes no such link would log a refusal of `RAFT`; to this it answers
+with a `JOIN` stream, which is closed unused."""
+INSTANCE: Final = "instance"
+"""Field of the hello: drawn at each start, so that it tells a node from a copy of it."""
 
 _TEXT_CHARACTERS: Final = 500  # of a peer's text, in a log or an error
 
@@ -153,9 +158,14 @@ def admit(
 
 
 def check_direction(dialler: str, acceptor: str, label: Callable[[str], str] = str) -> None:
-    """Refuse a link that the wrong end has opened: of each pair of nodes, the one with the greater id connects."""
+    """Refuse a hello of kind `RAFT` from the smaller id of a pair, which has to say `REVERSE`."""
     if dialler <= acceptor:
         raise Refused("direction", f"{label(dialler)} is dialled by its peer, not the other way round", subject=dialler)
+
+
+def is_reverse(theirs: Value) -> bool:
+    """True for a hello that asks for a link by `REVERSE`."""
+    return isinstance(theirs, dict) and REVERSE.items() <= theirs.items()
 
 
 def printable(value: object) -> str:

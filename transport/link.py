@@ -34,6 +34,8 @@ class Link:
         self.peer = connection.certificate.subject.node_id
         self.since = time.monotonic()
         self.heard = self.since
+        self.confirmed = 0.0
+        """When the last ping was sent that the peer has answered: it has run after this time."""
         self.blocked = False
         """The kernel's send buffer is full."""
         self.relink_asked = False
@@ -178,7 +180,7 @@ class Link:
             case [int(kind), float(stamp)] if kind == PING:
                 self.send(frames.encode([PONG, stamp]))
             case [int(kind), float(stamp)] if kind == PONG:
-                self._round_trip = max(0.0, time.monotonic() - stamp)
+                self.confirmed, self._round_trip = stamp, max(0.0, time.monotonic() - stamp)
             case [int(kind)] if kind == RELINK:
                 self.relink_asked = True
             case _:

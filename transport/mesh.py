@@ -21,8 +21,9 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
+from raftcluster import limits
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import LinkRefused, RaftclusterError, Unavailable
 from raftcluster.transport import connect, frames, handshake, sockets
 from raftcluster.transport.acceptor import Acceptor, Handlers
 from raftcluster.transport.link import READ_BYTES, Link
@@ -35,6 +36,7 @@ from raftcluster.transport.trust import PeerConnection, Trust
 
 _LINK_ERRORS: Final = (OSError, RaftclusterError)
 _SWEEP_SECONDS: Final = 0.25
+_LOOK_SECONDS: Final = 0.01  # between two looks at a link that a restarted member has left behind
 _CLOSE_SECONDS: Final = 5.0  # for the threads, of which only name resolution cannot be interrupted
 
 
@@ -54,12 +56,14 @@ class Mesh:
 
         Raises `Rejected` when identity and roots do not belong together. Nothing is bound or started yet.
         """
-        self._trust = Trust(identity, roots, hello)
+        self._trust = Trust(identity, roots, {**hello, handshake.INSTANCE: os.urandom(8).hex()})
         self._listen = listen
         self._address: Address | None = None
         self._seed = seed if seed is not None else int.from_bytes(os.urandom(4), "big")
         self._log = RefusalLog()
-        self._acceptor = Acceptor(self._trust, self._log, self._on_link)
+        self._acceptor = Acceptor(self._trust, self._log, self._on_link, self._check_instance)
+        self._cloned: LinkRefused | None = None
+        """The refusal by which this node has learnt that it is a copy."""
         self._lock = threading.Lock()  # of _reconnectors, _listener, _closed
         self._listener: Listener | None = None
         self._reconnectors: dict[str, Reconnector] = {}
@@ -156,7 +160,7 @@ class Mesh:
         Raises `LinkRefused` when either side refuses, `Unavailable` when the peer cannot be reached.
         """
         try:
-            stream = connect.dial_member(self._trust, peer, kind, lambda _: None).stream
+            stream = self._dial(peer, kind, lambda _: None).stream
         except OSError as error:
             raise Unavailable(
                 f"cannot reach {self._whereabouts(peer)}: {error}", subject=peer, remedy="try again"
@@ -270,6 +274,8 @@ class Mesh:
 
     def _process_requests(self) -> None:
         """Handle new connections, changed members and credentials, and calls of `relink`."""
+        if self._cloned is not None:
+            raise self._cloned
         while self._arrivals:
             self._add(self._arrivals.popleft())
         if self._trust.changed:
@@ -300,9 +306,17 @@ class Mesh:
             self._on_lost(connection, 0.0)
             return
         if (old := self._links.get(peer)) is not None:
+            # Both ends have dialled at once: each keeps the link of the greater id, in whichever order they arrive.
+            if old.connection.dialled != connection.dialled and old.connection.dialled == (peer < self._trust.node_id):
+                connection.stream.close()
+                self._on_lost(connection, 0.0)
+                return
             self._end(old, "replaced by a newer link", dial=False)
         link = Link(connection)
-        self._links = {**self._links, peer: link}
+        with self._lock:
+            self._links = {**self._links, peer: link}
+            if (reconnector := self._reconnectors.get(peer)) is not None:
+                reconnector.on_up(connection)
         self._by_descriptor[link.descriptor] = link
         self._epoll.register(link.descriptor, select.EPOLLIN)
         self._events.append(Up(peer))
@@ -328,10 +342,38 @@ class Mesh:
     def _on_lost(self, connection: PeerConnection, lived: float) -> None:
         peer = connection.certificate.subject.node_id
         with self._lock:
-            if connection.dialled and (reconnector := self._reconnectors.get(peer)) is not None:
+            if (reconnector := self._reconnectors.get(peer)) is not None:
                 reconnector.on_lost(connection, lived)
 
     # --- connecting
+
+    def _dial(self, peer: str, kind: str, on_socket: Callable[[sockets.Socket], None]) -> PeerConnection:
+        try:
+            return connect.dial_member(self._trust, peer, kind, on_socket, (self._address or self._listen)[0])
+        except Refused as refused:
+            # A copy that went on dialling would take the place of the original when that next loses a link.
+            if refused.reason == "clone" and not self._links:
+                self._cloned = LinkRefused(refused.message, subject=peer, remedy=refused.remedy)
+                self.wake()
+            raise
+
+    def _check_instance(self, connection: PeerConnection, deadline: float) -> None:
+        """Wait while another process of this member is linked. If its link ends, the member was restarted; if it answers a later
+        ping, `connection` is a copy's. Raises `Refused`. Thread: the connection's."""
+        peer, since = connection.certificate.subject.node_id, time.monotonic()
+        instance, name = connection.hello.get(handshake.INSTANCE), self.label(peer)
+        while (link := self._links.get(peer)) and link.connection.hello.get(handshake.INSTANCE) != instance:
+            if link.confirmed > since:
+                hosts = [each.stream.address.rpartition(":")[0] for each in (link.connection, connection)]
+                raise Refused(
+                    "clone",
+                    f"{name} runs at {hosts[0]} already, and a copy of its data directory at {hosts[1]}",
+                    subject=peer,
+                    remedy="a further host needs an empty directory and raftcluster invite; to move the member, stop it first",
+                )
+            if self._closed or time.monotonic() >= deadline:
+                raise Refused("busy", f"the former link of {name} has not ended yet", subject=peer)
+            time.sleep(_LOOK_SECONDS)
 
     def _on_link(self, connection: PeerConnection) -> None:
         """Pass an authenticated connection to the tick thread. Thread: any."""
@@ -344,18 +386,24 @@ class Mesh:
         with self._lock:
             if self._listener is None or self._closed:
                 return
-            wanted = {peer for peer in self._trust.peers if peer < self._trust.node_id}
+            wanted = self._trust.peers
             for peer in [peer for peer in self._reconnectors if peer not in wanted]:
                 self._reconnectors[peer].stop()
                 self._stopped.append(self._reconnectors.pop(peer))
             self._stopped = [each for each in self._stopped if not each.ended]
             for peer in wanted:
                 if peer not in self._reconnectors:
-                    dial = partial(connect.dial_member, self._trust, peer, handshake.RAFT)
-                    seed = self._seed ^ zlib.crc32(peer.encode())
                     reconnector = Reconnector(
-                        peer, dial, self._on_link, self._log, seed, partial(self._whereabouts, peer)
+                        peer,
+                        partial(self._dial, peer, handshake.RAFT),
+                        self._on_link,
+                        self._log,
+                        self._seed ^ zlib.crc32(peer.encode()),
+                        partial(self._whereabouts, peer),
+                        delay=0.0 if peer < self._trust.node_id else limits.REVERSE_DIAL_SECONDS,
                     )
+                    if peer in self._links:
+                        reconnector.on_up(self._links[peer].connection)
                     reconnector.start()
                     self._reconnectors[peer] = reconnector
                 elif peer not in self._links:

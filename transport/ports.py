@@ -167,7 +167,10 @@ class Links(Protocol):
         """Replace these links by ones with the current identity. The old link is closed when the new one is established."""
 
     def poll(self, timeout: float) -> list[Event]:
-        """Write queued messages, wait up to `timeout` seconds for events, and return them in order."""
+        """Write queued messages, wait up to `timeout` seconds for events, and return them in order.
+
+        Raises `LinkRefused` once a member has refused this node, which has no link, as a copy of a running one.
+        """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:
         """Queue a message. False when there is no link or its queue is full: the message is dropped.

@@ -1,4 +1,7 @@
-"""Keeps a peer connected: one thread per peer that this node dials, with exponential backoff and jitter.
+"""Keeps a peer connected: one thread per peer, with exponential backoff and jitter.
+
+Either end dials, as one of them may be behind NAT. The smaller id lets the other one go first, and neither dials while the other's
+link is up.
 
 A link may be replaced while it is up. The peer, which has the new connection first, then closes the old one, possibly before this
 node has passed on the new one. So only the newest connection counts: the end of an older one opens no further link, and neither
@@ -17,6 +20,7 @@ from typing import Final
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.transport import sockets
+from raftcluster.transport.connect import NoReverseLink
 from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
@@ -35,8 +39,14 @@ class Reconnector:
         log: RefusalLog,
         seed: int,
         label: Callable[[], str] | None = None,
+        *,
+        delay: float = 0.0,
     ) -> None:
-        """`label` returns the peer's present name and address, for the log."""
+        """`label` returns the peer's present name and address, for the log. For `delay` seconds the peer may dial first."""
+        self._delay = delay
+        self._turn_at = time.monotonic() + delay
+        self._accepted: PeerConnection | None = None
+        """The link, if the peer has opened it."""
         self._label = label or (lambda: node_id)
         self.node_id = node_id
         self._dial = dial
@@ -78,10 +88,20 @@ class Reconnector:
             self._not_before = 0.0
             self._condition.notify()
 
+    def on_up(self, connection: PeerConnection) -> None:
+        """The link is over `connection` now. Thread: any."""
+        with self._condition:
+            self._accepted = None if connection.dialled else connection
+            self._condition.notify()
+
     def on_lost(self, connection: PeerConnection, lived: float) -> None:
         """The link over `connection` has ended after `lived` seconds. Thread: tick."""
         with self._condition:
-            if not self._dialling and connection is self._newest:
+            if connection is self._accepted:
+                self._accepted, self._turn_at = None, time.monotonic() + self._delay
+                if not self._dialling:
+                    self._dial_again(lived)
+            elif not self._dialling and connection is self._newest:
                 self._dial_again(lived)
 
     def on_relink(self, connection: PeerConnection, lived: float) -> None:
@@ -118,6 +138,8 @@ class Reconnector:
             except Refused as refused:
                 self._log.note(self._label(), refused)
                 longest = limits.REFUSED_SECONDS
+            except NoReverseLink:
+                longest = limits.REFUSED_SECONDS
             except (OSError, RaftclusterError) as error:
                 LOGGER.log(level, "cannot dial %s: %s", self._label(), error)
                 level = logging.DEBUG
@@ -129,6 +151,8 @@ class Reconnector:
                     self._failures = 0
                     self._socket = None
                     self._newest, self._dialling = connection, False
+                    if not self._delay:  # The peer closes its own link for this one.
+                        self._accepted = None
                     if self._relink is not None and not _is_newer(connection, self._relink):
                         self._wanted = True
                 self._on_link(connection)
@@ -142,12 +166,13 @@ class Reconnector:
         """False when the thread is to end."""
         with self._condition:
             while not self._stopping:
-                pause = self._not_before - time.monotonic()
-                if self._wanted and pause <= 0:
+                pause = max(self._not_before, self._turn_at) - time.monotonic()
+                is_wanted = self._wanted and self._accepted is None
+                if is_wanted and pause <= 0:
                     self._wanted = self._hurried = False
                     self._dialling, self._relink = True, None
                     return True
-                self._condition.wait(pause if self._wanted else None)
+                self._condition.wait(pause if is_wanted else None)
             return False
 
     def _dial_again(self, lived: float) -> None:

@@ -12,6 +12,7 @@ import termios
 import time
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from pathlib import Path
 from struct import Struct
 from typing import Any, Final
 
@@ -22,6 +23,9 @@ from raftcluster.transport.ports import Address
 Socket = socket.socket
 
 BACKLOG: Final = 128
+_BIND_ADDRESS_NO_PORT: Final = 24
+"""Of ip(7): `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
+_LISTENING: Final = "0A"
 
 
 def _keepalive(idle: int, interval: int, count: int) -> tuple[tuple[int, int, int], ...]:
@@ -88,10 +92,14 @@ def accept(listener: Socket) -> tuple[Socket, Address] | None:
     return sock, (str(address[0]), int(address[1]))
 
 
-def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
+def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None], origin: str = "") -> Socket:
     """Connect to a member. The name is resolved now, and each of its addresses gets a share of the time until `deadline` (monotonic
-    clock). `on_socket` receives each socket before it connects, for `abort` by another thread. Raises `OSError`."""
-    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER)
+    clock). `on_socket` receives each socket before it connects, for `abort` by another thread. Raises `OSError`.
+
+    `origin` is the host at which this node listens. The connection leaves from there, since firewalls know the node by that address;
+    if that fails, from the address that the kernel chooses.
+    """
+    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER, origin)
 
 
 def dial_external(address: Address, datagrams: bool, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
@@ -107,15 +115,19 @@ def _connect(
     deadline: float,
     on_socket: Callable[[Socket], None],
     options: Iterable[tuple[int, int, int]],
+    origin: str = "",
 ) -> Socket:
-    found = _resolve(address, type=kind)
-    for left, (family, _, protocol, resolved) in zip(range(len(found), 0, -1), found, strict=True):
+    found = [(*each, local) for each in _resolve(address, type=kind) for local in origins(origin, each[3][0])]
+    for left, (family, _, protocol, resolved, local) in zip(range(len(found), 0, -1), found, strict=True):
         sock = None
         try:
             sock = socket.socket(family, kind, protocol)  # fails for an IPv6 address on a kernel without IPv6
             forks.release(sock.fileno())
             on_socket(sock)
             sock.settimeout(max(0.001, (deadline - time.monotonic()) / left))
+            if local:
+                sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+                sock.bind((local, 0))
             sock.connect(resolved)
             _set_options(sock, options)
         except OSError:
@@ -126,6 +138,25 @@ def _connect(
         else:
             return sock
     raise OSError(errno.EADDRNOTAVAIL, f"{text(address)} has no address")
+
+
+def origins(host: str, target: str) -> list[str]:
+    """The local addresses to try for a connection from `host` to the IP address `target`; "" is the kernel's choice."""
+    far = ip_address(target)
+    for each in addresses(host) if host else ():
+        near = ip_address(each)
+        if near.version == far.version and near.is_loopback == far.is_loopback and not near.is_unspecified:
+            return [""] if each == source(target) else [each, ""]
+    return [""]
+
+
+def listeners(port: int) -> int:
+    """The number of TCP sockets that listen at `port` in this thread's network namespace (proc_net(5))."""
+    rows: list[list[str]] = []
+    for name in ("tcp", "tcp6"):
+        with contextlib.suppress(OSError):  # a kernel without IPv6
+            rows += map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines())
+    return sum(row[1].endswith(f":{port:04X}") and row[3] == _LISTENING for row in rows)
 
 
 def abort(sock: Socket) -> None:
@@ -147,7 +178,7 @@ def unacknowledged(sock: Socket) -> int:
 
 
 def bound(listener: Socket) -> Address:
-    """The address of a listening socket."""
+    """The local address of a socket."""
     address = listener.getsockname()
     return str(address[0]), int(address[1])
 

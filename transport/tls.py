@@ -9,8 +9,8 @@ Rules for the contexts (`Credentials`):
 * One pair of contexts per set of roots, because a context cannot forget a root.
 * No session tickets, so that every connection is authenticated in full.
 * No host names: the identity is the SAN URI and the pinned key.
-* Among members a certificate ends when its generation is replaced or its key is unpinned, not at its date. All certificates of a
-  generation expire together, and renewing them needs links: a cluster that was switched off meanwhile could never do so.
+* Among members a certificate holds while its generation is trusted and its key is pinned, whatever its dates. Renewing needs links:
+  a cluster that was switched off until all had expired, or that minted them while its clocks were ahead, could never do so.
 * The server requests a certificate and accepts none (`CERT_OPTIONAL`): such a peer can only join. An invalid one fails the handshake.
 
 A TLS 1.3 client finishes its handshake before the server has verified the client's certificate. Only the server's hello, read
@@ -22,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import os
 import ssl
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -122,7 +121,7 @@ class Credentials:
         """Verify the peer's certificate after the handshake; None when it sent none. Raises `Refused`.
 
         TLS has accepted a chain to any trusted root. This checks that the root is the one of the generation in the certificate's
-        name, and that the certificate is a node's and not from the future.
+        name, and that the certificate is a node's.
         """
         der = channel.peer_certificate()
         return None if der is None else self.verify_certificate(der)
@@ -137,10 +136,7 @@ class Credentials:
                 raise Refused("cluster", f"certificate of cluster {subject.cluster_id}", subject=subject.node_id)
             if root is None:
                 raise Refused("untrusted", f"generation {subject.generation} is not trusted", subject=subject.node_id)
-            if (begin := certificates.validity(pem)[0]).timestamp() > time.time():
-                text = f"the peer's certificate is valid from {begin:%Y-%m-%d %H:%M} UTC on"
-                raise Refused("not-yet-valid", text, subject=subject.node_id, remedy="are both clocks right?")
-            certificates.verify_leaf(pem, root, allow_expired=True)
+            certificates.verify_leaf(pem, root, check_dates=False)
             return PeerCertificate(pem, subject, certificates.fingerprint(pem))
         except Refused:
             raise

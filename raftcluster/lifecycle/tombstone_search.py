@@ -22,12 +22,12 @@ INTERVAL_SECONDS: Final = 5.0
 """The pause between two rounds. A working cluster elects a leader in less."""
 
 
-def ask(address: Address, cluster_id: str) -> bytes | None:
+def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
     """The cluster's tombstone that the host at `address` has, not verified; None if it has none.
 
     Raises `Unavailable`, `LinkRefused`, `FrameError`.
     """
-    with closing(dial_any_cluster(address)) as stream:
+    with closing(dial_any_cluster(address, origin)) as stream:
         stream.receive()
         stream.send({"tombstone": cluster_id})
         answer = stream.receive()
@@ -46,15 +46,17 @@ class TombstoneSearch(Background):
         on_found: Callable[[bytes, str], object],
         own: Callable[[], bytes | None],
         *,
+        origin: str = "",
         interval_s: float = INTERVAL_SECONDS,
     ) -> None:
-        """`own` returns the tombstone in this host's archive, which a crash may have left unused.
+        """`own` returns the tombstone in this host's archive, which a crash may have left unused. `origin` is the host at
+        which this node listens.
 
         `on_found(tombstone, source)` verifies a tombstone and acts on it. It raises `RaftclusterError` for an invalid one: then the
         search goes on. `is_leaderless` may raise `RaftclusterError` if the node has stopped.
         """
         super().__init__("seek", close_seconds=interval_s)  # A connection attempt ends by itself.
-        self._cluster_id, self._peers, self._own = cluster_id, peers, own
+        self._cluster_id, self._peers, self._own, self._origin = cluster_id, peers, own, origin
         self._is_leaderless, self._on_found, self._interval_s = is_leaderless, on_found, interval_s
 
     def look(self) -> None:
@@ -65,7 +67,7 @@ class TombstoneSearch(Background):
             if self._closed.is_set():
                 return
             try:
-                data = ask(peer.address, self._cluster_id)
+                data = ask(peer.address, self._cluster_id, self._origin)
             except RaftclusterError as error:
                 log.debug("no tombstone from %s: %s", peer.node_id, error)
                 continue

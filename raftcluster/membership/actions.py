@@ -35,6 +35,8 @@ class NodeState:
     generations."""
     expired: bool = False
     """True if the presented certificate has expired."""
+    postdated: bool = False
+    """True if the presented certificate is not valid yet."""
     clock_ahead: bool = False
     """True if this node leads, and certificates with the date of its clock might not be valid yet for a quorum."""
     product: str = ""

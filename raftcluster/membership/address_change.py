@@ -1,7 +1,7 @@
 """Changes of a node's address: a node that was started at another address announces it to the cluster.
 
-Members may not be able to link with it, as the one with the greater id dials, at the old address. So the node also
-dials its peers itself, over mutually authenticated streams, and the one that answers proposes the new address for it.
+Members may not be able to link with it, as they dial the old address and may take no link from it. So the node also
+opens mutually authenticated streams to its peers, and the one that answers proposes the new address for it.
 
     node.json, "announce": true     until the cluster knows the address in "advertise"
 """

@@ -181,6 +181,13 @@ class Members:
         view = read(self._host)
         if view.active is None:
             raise unfounded()
+        if any(each.name == plain_name(name) for each in view.live().values()):
+            raise rejected(
+                "name-taken",
+                f"{name} is a member already",
+                subject=name,
+                remedy=f"choose another name; {emptied_remedy(name)}",
+            )
         token = Token.new(view.active.root)
         command = ["invite", token.id, token.public_key(), plain_name(name), math.ceil(ttl_s), sources]
         administer(self._host, command, author, reason)
@@ -212,7 +219,7 @@ class Members:
         The node stops when it learns of it, and does not start until it has joined again.
 
         Raises `Rejected`: `would-lose-quorum` when too few of the others are up to decide, or to endorse the next
-        generation, `no-quorum`, `last-voter`, `change-under-way` while another member is being removed. Raises
+        generation, `endorsement-needed`, `no-quorum`, `last-voter`, `change-under-way` while another member is being removed. Raises
         `Unavailable` when it is not done within `wait_s` seconds: it is decided then, and the leader goes on.
         """
         member = self.get(name)
@@ -291,9 +298,14 @@ class Members:
             except Rejected:
                 self._on_moved(member.node_id, (member.host, member.port))
                 raise
-            except (Unavailable, OutcomeUnknown):  # the command may be repeated
+            except (Unavailable, OutcomeUnknown) as error:  # the command may be repeated
                 if time.monotonic() >= end:
-                    raise
+                    raise type(error)(
+                        f"until it is restarted, {self._host.name} dials and admits {member.name} at {host}:{port}, "
+                        f"but no quorum has confirmed that address: {error.message}",
+                        subject=member.name,
+                        remedy=f"if {self._host.name} has moved too, run raftcluster members move for it on {member.name}",
+                    ) from error
             threading.Event().wait(LOOK_SECONDS)
 
     amove = twin(move)
@@ -341,6 +353,11 @@ def facts_of(view: ClusterView) -> ClusterFacts:
     if view.facts is None:
         raise unfounded()
     return view.facts
+
+
+def emptied_remedy(name: str) -> str:
+    """The way back for a member that has lost its data directory."""
+    return f"if {name} has lost its data, run on a member: raftcluster members replace {name} {name}"
 
 
 def unfounded() -> Unavailable:

@@ -106,8 +106,8 @@ class Hierarchy:
     asleep: list[str]
     """Names of members that have no certificate of the generation in force, or do not use it."""
     due: bool
-    """True if the leader has a reason to renew: the generation names a removed member, or two thirds of its life are
-    over."""
+    """True if the leader has a reason to renew: the generation names a removed member, two thirds of its life are
+    over, or it is not valid yet."""
     generations: list[GenerationSummary]
 
 
@@ -152,7 +152,7 @@ class Certs:
             rows,
             view.pending,
             asleep,
-            bool(renewal_reason(view)),
+            bool(renewal_reason(view)) or any(not each.not_before <= time.time() <= each.not_after for each in rows),
             table,
         )
 

@@ -53,6 +53,12 @@ RENEW_MS: Final = 60 * 86_400_000
 """A generation is renewed after two thirds of its certificates' 90 days."""
 RETRY_MS: Final = 60_000
 """Pause of the leader after an aborted generation."""
+POSTDATED_MS: Final = 3_000
+"""The least age of a generation that is replaced for its dates, so that a clock which keeps jumping leaves time for other work."""
+POSTDATED: Final = (
+    "this node's certificate is not valid yet: a clock was ahead when it was made, or this host's is behind. Hosts cannot join, and "
+    "older versions cannot link. Check the clocks; it is renewed once a majority of the members runs"
+)
 GATHER_MS: Final = 3_000
 """A generation with a joiner waits this long for other invited hosts, so that hosts installed together share one
 generation."""
@@ -94,6 +100,8 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
     # Cluster time lags when hosts were frozen, or began with old clocks.
     if local and local.expired and not local.clock_ahead and view.time - view.active.minted >= RETRY_MS:
         return "its certificates have expired"
+    if local and local.postdated and not local.clock_ahead and view.time - view.active.minted >= POSTDATED_MS:
+        return "its certificates are not valid yet"
     return "two thirds of its certificates' life are over" if view.time - view.active.minted >= RENEW_MS else ""
 
 
@@ -109,6 +117,8 @@ def _check_links(local: NodeState) -> list[Action]:
     if local.expired:
         remedy = "it is renewed once a majority of the members runs: start them, and check the clocks"
         actions.append(Alarm("certificate-expired", f"this node's certificate has expired; {remedy}"))
+    if local.postdated:
+        actions.append(Alarm("certificate-not-yet-valid", POSTDATED))
     return [*actions, RequestReadmission()] if local.isolated_s >= READMISSION_SECONDS else actions
 
 
@@ -228,6 +238,7 @@ def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Ac
         if not is_endorsed(voters, list(coming.endorsements)):
             missing = sorted(view.members[each].name for each in voters if each not in coming.endorsements)
             text = f"generation {coming.number} waits for a majority of endorsements; missing: {', '.join(missing)}"
+            text += ". Start them; if they are gone for good: raftcluster recover"
             return [Alarm("endorsements", text)] if late else []
         return [Propose(["switch", coming.number])] if late or set(coming.members) <= set(coming.trusted) else []
     late = view.time - coming.switching >= RETIRE_MS

@@ -66,7 +66,7 @@ def _verify(view: ClusterView, coming: Generation) -> None:
         subject = root_subject(coming.root)
         verify_manifest(coming.root, coming.manifest, coming.signature)
         named = {
-            each: verify_leaf(pem, coming.root, allow_expired=True).node_id for each, pem in coming.certificates.items()
+            each: verify_leaf(pem, coming.root, check_dates=False).node_id for each, pem in coming.certificates.items()
         }
     except Rejected as error:
         raise _bad(f"generation {coming.number}: {error.message}") from error

@@ -97,7 +97,7 @@ class Keystore:
         Raises `Rejected` unless the certificate is signed by this root, for this node and generation and for one of its
         keys.
         """
-        subject = verify_leaf(certificate, root, allow_expired=True)
+        subject = verify_leaf(certificate, root, check_dates=False)
         if subject != SubjectId(self.cluster_id, number, self.node_id):
             raise rejected(
                 "wrong-certificate", f"the certificate is of {subject}, not of this node", subject=str(subject)

@@ -2,7 +2,7 @@
 
 A cluster that can decide must always be able to endorse a generation as well, whichever members are down. So when the
 number of voters becomes odd, the chain names the new voter first, as the majority does not grow; when it becomes even,
-the engine does.
+the engine does. It gets one voter at a time, and the next one when the chain has named the last.
 """
 
 from __future__ import annotations
@@ -38,6 +38,9 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     """The leader's next actions for learners. Called while no change of the engine's voters is uncommitted."""
     coming = view.pending
     known = {} if view.head is None else view.head.content().voters
+    is_behind = any(
+        each.node_id in {*local.voters} - {*known} and not each.asleep_since for each in view.live().values()
+    )
     actions: list[Action] = []
     for each in view.live().values():
         node_id = each.node_id
@@ -51,9 +54,10 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
         elif node_id in local.voters:
             if not coming or coming.phase != "trust":  # the voters stay those that the pending manifest names
                 actions.append(Propose(["promoted", node_id]))
-        elif node_id in local.caught_up and node_id != view.removing:
+        elif node_id in local.caught_up and node_id != view.removing and not is_behind:
             if len(known) % 2 or node_id in known:
                 actions.append(AddVoter(node_id))
+                is_behind = True
             elif coming is None and view.amendment is None:
                 actions.append(ProposeAmendment(node_id))
     return actions

@@ -157,9 +157,14 @@ class Reconciler(Background):
         self._isolated_since: float | None = None
         self._readmission_at = -READMISSION_SECONDS
         self._head = b""
-        self._expires = self._expiry(self._trust.presented)
+        self._validity = self._read_validity(self._trust.presented)
         self._readmission = ReadmissionClient(
-            keystore, keystore.cluster_id, host.id, hello, is_stopping=self._closed.is_set
+            keystore,
+            keystore.cluster_id,
+            host.id,
+            hello,
+            origin=lambda: links.address[0],
+            is_stopping=self._closed.is_set,
         )
         links.configure(self._trust.peers)
         host.on_apply("cluster", self._applied)
@@ -270,7 +275,8 @@ class Reconciler(Background):
             links={peer: info.own_generation for peer, info in linked.items()},
             rooted=self._keystore.rooted(),
             isolated_s=0.0 if self._isolated_since is None else now - self._isolated_since,
-            expired=time.time() > self._expires,
+            expired=time.time() > self._validity[1],
+            postdated=time.time() < self._validity[0],
             clock_ahead=status.clock_ahead,
             product=self._product,
             features=self._features,
@@ -419,12 +425,13 @@ class Reconciler(Background):
         if trust is not None:
             self._links.use(self._keystore.identity(trust.presented), self._keystore.roots(trust.trusted))
             self._links.configure(trust.peers)
-            self._expires = self._expiry(trust.presented)
+            self._validity = self._read_validity(trust.presented)
             self._trust = trust
 
-    def _expiry(self, number: int) -> float:
-        """End of this node's certificate of a generation, in seconds since the epoch."""
-        return validity(self._keystore.identity(number).certificate)[1].timestamp()
+    def _read_validity(self, number: int) -> tuple[float, float]:
+        """Beginning and end of this node's certificate of a generation, in seconds since the epoch."""
+        begin, end = validity(self._keystore.identity(number).certificate)
+        return begin.timestamp(), end.timestamp()
 
     def _use(self, present: int, trust: tuple[int, ...], view: ClusterView) -> None:
         """Write the change to the disk before it is in force: after a restart the node must not fall behind what it has
@@ -435,7 +442,7 @@ class Reconciler(Background):
         new = replace(self._trust, revision=view.revision, presented=present, trusted=trust)
         self._keystore.keep(new)
         self._links.use(identity, roots)
-        self._expires = self._expiry(present)
+        self._validity = self._read_validity(present)
         self._trust = new
         log.info("generation %d is presented, %s trusted", present, " and ".join(map(str, trust)))
 

@@ -2,7 +2,8 @@
 
 After a lost quorum a survivor may be recovered as a new cluster. The other members of the old one cannot link with it
 any more, since cluster and certificates differ. So that they need not wait for it, it publishes a statement signed with
-its **old** key, which its former peers know. `RecoveryInquiry` fetches it from members that have no link.
+its **old** key, which its former peers know. `RecoveryInquiry` fetches it from members that have no link; it also names
+a cluster that answers in a member's place without one.
 """
 
 from __future__ import annotations
@@ -18,10 +19,12 @@ from raftcluster.background import Background
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.host import Host
+from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterView
 from raftcluster.transport.certificates import fingerprint, sign, verify
 from raftcluster.transport.connect import dial_untrusted
+from raftcluster.transport.handshake import printable
 from raftcluster.transport.ports import Links
 
 log = logging.getLogger("raftcluster.cluster")
@@ -96,6 +99,8 @@ class RecoveryInquiry(Background):
         self._asked: dict[str, float] = {}
         self._recovered: dict[str, tuple[str, RecoveryStatement]] = {}
         """Members that belong to another cluster: node id -> name, statement."""
+        self._strangers: dict[str, str] = {}
+        """Members at whose address another cluster answers, by its own word: node id -> text."""
         self._abort: Callable[[], None] = lambda: None
 
     def close(self) -> None:
@@ -106,16 +111,17 @@ class RecoveryInquiry(Background):
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""
+        strangers = {"other-cluster": "; ".join(sorted(self._strangers.values()))} if self._strangers else {}
         if not self._recovered:
-            return {}
+            return strangers
         found = [
             f"{name} has left this cluster: after a lost quorum it was recovered as cluster "
             f"{statement.cluster!r} ({statement.cluster_id})"
             for _, (name, statement) in sorted(self._recovered.items())
         ]
-        return {
+        return strangers | {
             "recovered": f"{'; '.join(found)}. This node does not follow: to join that cluster, have it invited there and "
-            "join with an empty data directory; to go on without it, remove it here"
+            "run raftcluster rejoin --invited ADDRESS here, or join with an empty data directory; to go on without it, remove it here"
         }
 
     def _run(self) -> None:
@@ -131,6 +137,7 @@ class RecoveryInquiry(Background):
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: each for node_id, each in view.live().items() if node_id not in linked}
         self._recovered = {node_id: each for node_id, each in self._recovered.items() if node_id in missing}
+        self._strangers = {node_id: each for node_id, each in self._strangers.items() if node_id in missing}
         self._asked = {node_id: at for node_id, at in self._asked.items() if node_id in missing}
         now = time.monotonic()
         for node_id, member in sorted(missing.items()):
@@ -141,14 +148,24 @@ class RecoveryInquiry(Background):
         self._unlinked = set(missing)
 
     def _ask(self, member: Member, cluster_id: str) -> None:
+        strangers = {node_id: text for node_id, text in self._strangers.items() if node_id != member.node_id}
         try:
-            stream = dial_untrusted((member.host, member.port), on_connecting=self._on_opened)
+            stream = dial_untrusted(
+                (member.host, member.port), origin=self._links.address[0], on_connecting=self._on_opened
+            )
         except RaftclusterError as error:
             log.debug("%s does not answer: %s", member.name, error)
+            self._strangers = strangers
             return
         greeting = stream.greeting
         stream.close()
         statement = RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins)
+        if statement is None and greeting["cluster"] != cluster_id:
+            strangers[member.node_id] = (
+                f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. If it was made "
+                f"by mistake, raftcluster destroy it there; {emptied_remedy(member.name)}"
+            )
+        self._strangers = strangers
         if statement is not None and member.node_id not in self._recovered:
             self._recovered = {**self._recovered, member.node_id: (member.name, statement)}
             log.warning("%s", self.troubles()["recovered"])

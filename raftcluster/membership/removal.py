@@ -79,11 +79,18 @@ class Quorum:
         """Raise `Rejected` when too few of the voters that the chain has `named` are up to endorse a generation without
         this one.
 
-        If too few of them are `awake` at all, the member endorses that generation itself before it is removed.
+        If too few of them are `awake` at all, the member endorses that generation itself before it is removed, so it must be up.
         """
         rest, needed = frozenset(named) & frozenset(awake) - {node_id}, majority(len(named))
+        name = names.get(node_id, node_id)
+        if node_id in named and len(rest) < needed and node_id not in self.up:
+            raise rejected(
+                "endorsement-needed",
+                f"{name} is down, and the others are too few to endorse the next certificates without it",
+                subject=name,
+                remedy="start it once more; if it is gone for good: raftcluster recover",
+            )
         if node_id in named and len(rest & self.up) < needed <= len(rest):
-            name = names.get(node_id, node_id)
             raise rejected(
                 "would-lose-quorum",
                 f"without {name} {needed} of {len(named)} voters must endorse the next certificates and {len(rest & self.up)} "

@@ -275,7 +275,11 @@ class Node:
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )
             self._admission = Admission(
-                host, on_refused=self._auditor.refused, answer=self.teardown.answer, members=lambda: self.members
+                host,
+                on_refused=self._auditor.refused,
+                answer=self.teardown.answer,
+                members=lambda: self.members,
+                linked=lambda: voters.quorum().up,
             )
             self.certs = Certs(host, directory.path, self._admission, lambda: self._hello)
             voters = EngineVoters(host)
@@ -355,6 +359,7 @@ class Node:
                 lambda: not host.call(lambda replica: replica.has_leader),
                 self.bury,
                 lambda: Archive(archive(path)).find(self.cluster_id),
+                origin=mesh.address[0],
             )
             announcer = address_change.AddressAnnouncer(host, directory, facts, mesh.open_stream)
             self._start(self._inquiry, announcer, tombstones)

@@ -313,7 +313,7 @@ def test_an_invitation_is_a_token_alone_on_standard_output(run: Run, founded: Lo
     invited = run("invite", "mx2", "--ttl", "30m")
     assert invited.exit_code == 0
     assert invited.stdout.startswith("rc1.") and invited.stdout.count("\n") == 1
-    assert "raftcluster join 127.0.0.1:9777" in invited.stderr
+    assert "raftcluster join 127.0.0.1:9777 --node mx2" in invited.stderr
     secret = invited.stdout.strip().split(".")
     listed = run("tokens", "--json")
     (token,) = value(listed)

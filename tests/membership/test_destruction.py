@@ -194,7 +194,7 @@ def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatc
     answers: dict[int, bytes | None] = {1: None, 2: b"forged", 3: b"good", 4: b"never asked for"}
     asked, believed = [], []
 
-    def ask(address: Address, cluster_id: str) -> bytes | None:
+    def ask(address: Address, cluster_id: str, origin: str) -> bytes | None:
         asked.append(address[1])
         return answers[address[1]]
 
@@ -229,7 +229,7 @@ def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
         return [Peer("n2", ("192.0.2.1", 2), frozenset())]
 
     monkeypatch.setattr("raftcluster.membership.keystore.read_file", read)
-    monkeypatch.setattr(tombstone_search, "ask", lambda address, cluster_id: b"good")
+    monkeypatch.setattr(tombstone_search, "ask", lambda address, cluster_id, origin: b"good")
     seeker = TombstoneSearch(
         "c1", peers, lambda: True, lambda data, source: believed.append(source), lambda: None, interval_s=0.01
     )

@@ -71,7 +71,10 @@ def test_a_name_that_other_members_use_is_not_replaced(first: Node, tmp_path: Pa
     assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
 
 
-def test_a_host_that_cannot_be_reached_keeps_its_token(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
+def test_a_host_that_cannot_be_reached_keeps_its_token(
+    first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sockets, "origins", lambda host, target: [""])
     how, said = invited(first, "q"), list[str]()
     how["listen"] = ("127.0.0.2", how["listen"][1])  # It connects from another address, as behind NAT.
     with pytest.raises(Rejected, match=r"cannot look up q\.invalid.*/etc/hosts.*--advertise"):
@@ -80,6 +83,13 @@ def test_a_host_that_cannot_be_reached_keeps_its_token(first: Node, tmp_path: Pa
     names["q.invalid"] = "127.0.0.3"
     joined(tmp_path / "q", **how, progress=said.append)
     assert "warning: q does not answer at q.invalid" in str(said), "its port may be opened later"
+
+
+def test_a_host_joins_from_the_address_that_it_listens_at(first: Node, tmp_path: Path) -> None:
+    how = invited(first, "q")
+    how["listen"] = ("127.0.0.2", how["listen"][1])
+    joined(tmp_path / "q", **how)
+    assert hosts(first)["q"] == "127.0.0.2"
 
 
 def test_a_loopback_address_leads_to_no_other_host(names: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:

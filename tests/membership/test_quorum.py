@@ -72,3 +72,9 @@ def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
     standing(4, "012").check_endorsers("n7", four, four, NAMES)
     standing(2, "01").check_endorsers("n1", four[:2], four[:2], NAMES)
     standing(1, "0").check_endorsers("n0", [], ["n0"], NAMES)
+
+
+def test_a_member_that_is_down_is_not_waited_for_to_endorse_its_own_removal() -> None:
+    with pytest.raises(Rejected, match=r"mx0 is down.*raftcluster recover") as caught:
+        standing(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
+    assert caught.value.code == "endorsement-needed"

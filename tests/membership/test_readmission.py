@@ -48,7 +48,7 @@ def test_a_joiner_waits_for_the_endorsement_of_its_generation(monkeypatch: pytes
     dialled: list[bytes] = []
     answer: dict[str, Any] = {"member": True}
 
-    def dial_rooted(address: Any, root: bytes, hello: Any, allow_expired: bool) -> Answering:
+    def dial_rooted(address: Any, root: bytes, hello: Any, origin: str, check_dates: bool) -> Answering:
         dialled.append(root)
         return Answering(answer)
 

@@ -15,6 +15,7 @@ from tests.transport.links import HELLO, WORLDS, Bench
 @pytest.fixture(params=WORLDS)
 def bench(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 60.0)  # a test that is not run for some seconds loses no message
+    monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 60.0)
     made = Bench(WORLDS[request.param]())
     yield made
     made.close()

@@ -63,6 +63,7 @@ class Nodes:
 @pytest.fixture
 def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", PATIENCE_SECONDS)
     made = Nodes()
     yield made
     for turned in made.turned.values():
@@ -192,6 +193,104 @@ def test_listening_on_all_addresses_and_on_ipv6(nodes: Nodes) -> None:
     nodes.introduce(a=("127.0.0.1", a.mesh.address[1]))
     nodes.linked()
     assert sockets.text(b.mesh.address).startswith("[::1]:")
+
+
+def test_connections_leave_from_the_address_that_is_listened_at(nodes: Nodes) -> None:
+    tables = Tables()
+    a, _ = nodes.start("a", tables.handlers), nodes.start("b", listen=("127.0.0.2", 0))
+    nodes.introduce()
+    nodes.linked()
+    assert a.mesh.links()["b"].address.startswith("127.0.0.2:")
+    for origin, used in (("127.0.0.3", "127.0.0.3"), ("0.0.0.0", "127.0.0.1"), ("::1", "127.0.0.1")):
+        stream = connect.dial_rooted(a.mesh.address, HIERARCHY.root, ABOUT, origin=origin)
+        assert sockets.bound(stream.socket)[0] == used
+        stream.close()
+
+
+# --- who dials
+
+
+@pytest.fixture
+def both_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
+
+
+def carry_messages(a: Turned, b: Turned) -> None:
+    marker = {"marker": len(a.seen)}
+    assert a.mesh.send("b", marker) and b.mesh.send("a", marker)
+    until(lambda: Message("b", marker) in a.seen and Message("a", marker) in b.seen, "arrival", a, b)
+
+
+@pytest.mark.parametrize("hidden", "ab")
+def test_a_member_that_cannot_be_dialled_is_linked_whatever_its_id(nodes: Nodes, both_dial: None, hidden: str) -> None:
+    a, b = nodes.start("a"), nodes.start("b")
+    nodes.introduce(**{hidden: ("127.0.0.1", free_ports(1)[0])})
+    nodes.linked()
+    assert a.mesh.links()["b"].dialled == (hidden == "a")
+    for renew in (lambda: a.mesh.relink("b"), lambda: b.mesh.relink("a"), lambda: b.mesh.drop("a", "a test")):
+        carry_messages(a, b)
+        a.seen.clear()
+        b.seen.clear()
+        renew()
+        until(lambda: Up("b") in a.seen and Up("a") in b.seen, "a new link", a, b)
+    carry_messages(a, b)
+
+
+@pytest.mark.parametrize("first", ["ab", "ba", "aa", "bb"])
+def test_ends_that_dial_at_once_settle_on_one_link(nodes: Nodes, both_dial: None, first: str) -> None:
+    """`first` names for each end whose connection it sees first."""
+    a, b = nodes.start("a"), nodes.start("b")
+    nodes.introduce()
+    eventually(lambda: len(a.mesh._arrivals) == len(b.mesh._arrivals) == 2, what="both connections, at both ends")
+    for (node, turned), dialler in zip(nodes.turned.items(), first, strict=True):
+        if turned.mesh._arrivals[0].dialled != (node == dialler):
+            turned.mesh._arrivals.reverse()
+    nodes.linked()
+    carry_messages(a, b)
+    assert (a.mesh.links()["b"].dialled, b.mesh.links()["a"].dialled) == (False, True)
+    assert not a.mesh.refusals and not b.mesh.refusals
+
+
+def test_a_version_without_reverse_links_refuses_nothing(
+    nodes: Nodes, both_dial: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(handshake, "is_reverse", lambda theirs: False)
+    asked: list[Stream] = []
+    a, b = nodes.start("a"), nodes.start("b", {handshake.JOIN: asked.append})
+    nodes.introduce(a=("127.0.0.1", free_ports(1)[0]))
+    until(lambda: len(asked) >= 2, "it tries again, as the peer may be upgraded", a, b)
+    assert a.seen == b.seen == []
+    nodes.introduce()
+    nodes.linked()
+    assert not a.mesh.refusals and not b.mesh.refusals
+    assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []
+
+
+@pytest.mark.parametrize("copied", "ab")
+def test_a_copy_is_refused_and_the_original_stays_linked(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, copied: str
+) -> None:
+    monkeypatch.setattr(limits, "PING_SECONDS", 0.05)
+    a, b = nodes.start("a"), nodes.start("b")
+    members = nodes.introduce()
+    nodes.linked()
+    monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
+    copy = nodes.turned["copy"] = Turned(Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT))
+    copy.mesh.configure(members)
+    with pytest.raises(LinkRefused, match=rf"{copied} runs at 127\.0\.0\.1 already, and a copy .* at 127\.0\.0\.4"):
+        until(lambda: False, "the copy stops", a, b, copy)
+    assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
+
+
+def test_a_restart_beside_a_dead_link_is_no_copy(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    a, _ = nodes.start("a"), nodes.start("b")
+    members = nodes.introduce()
+    nodes.linked()
+    again = nodes.turned["again"] = Turned(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
+    again.mesh.configure(members)
+    monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
+    until(again.mesh.links, "the new process is linked", a, again)
+    assert "clone" not in a.mesh.refusals
 
 
 # --- restarts

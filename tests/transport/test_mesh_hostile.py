@@ -115,6 +115,7 @@ class Siege:
 @pytest.fixture
 def siege(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Iterator[Siege]:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", PATIENCE_SECONDS)
     caplog.set_level(logging.INFO, "raftcluster.transport")
     made = Siege(tmp_path, caplog)
     yield made
@@ -150,11 +151,11 @@ def test_a_certificate_of_a_retired_generation(siege: Siege) -> None:
     siege.all_is_well()
 
 
-@pytest.mark.parametrize(("age", "reason"), [(95 * DAYS, "pin"), (-5 * DAYS, "not-yet-valid")])
-def test_a_certificate_out_of_its_time(siege: Siege, age: datetime.timedelta, reason: str) -> None:
+@pytest.mark.parametrize("age", [95 * DAYS, -5 * DAYS])
+def test_a_certificate_out_of_its_time(siege: Siege, age: datetime.timedelta) -> None:
     with siege.attack(siege.forge.identity("m", age=age)) as attacker:
-        assert attacker.refusal() == reason
-    siege.refused(reason)
+        assert attacker.refusal() == "pin"
+    siege.refused("pin")
     siege.all_is_well()
 
 

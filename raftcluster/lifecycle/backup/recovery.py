@@ -145,7 +145,7 @@ def preview(
             view = state.view()
             facts = _facts(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
-            answering = _answering(view, facts.cluster_id, me)
+            answering = _answering(view, facts.cluster_id, node)
             members = []
             for each in sorted(view.live().values(), key=lambda member: member.name):
                 here, answers = each.node_id == me, each.node_id in answering
@@ -239,7 +239,7 @@ def _decide(
         )
     keystore = Keystore(directory, facts.cluster_id, me)
     if not force and _has_certificate(keystore):
-        _check_quorum_lost(view, facts, state, me)
+        _check_quorum_lost(view, facts, state, node)
     decision = {
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
@@ -279,10 +279,10 @@ def _has_certificate(keystore: Keystore) -> bool:
     return True
 
 
-def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNode, me: str) -> None:
+def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any]) -> None:
     """Raise `Rejected` if so many voters answer that they form a majority with this node."""
-    alive = _answering(view, facts.cluster_id, me) & state.voters
-    if len((alive | {me}) & state.voters) > len(state.voters) / 2:
+    alive = _answering(view, facts.cluster_id, node) & state.voters
+    if len((alive | {node["node_id"]}) & state.voters) > len(state.voters) / 2:
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",
@@ -292,19 +292,19 @@ def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNod
         )
 
 
-def _answering(view: ClusterView, cluster_id: str, me: str) -> set[str]:
+def _answering(view: ClusterView, cluster_id: str, node: dict[str, Any]) -> set[str]:
     """The ids of the other members at whose addresses a node of this cluster answers. Connects to all concurrently."""
 
     def answers(member: Member) -> bool:
         try:
-            stream = dial_untrusted((member.host, member.port))
+            stream = dial_untrusted((member.host, member.port), origin=node["listen"][0])
         except RaftclusterError as error:
             log.info("no answer from %s:%s: %s", member.host, member.port, error)
             return False
         stream.close()
         return bool(stream.greeting.get("cluster") == cluster_id)
 
-    others = [each for each in view.live().values() if each.node_id != me]
+    others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     with ThreadPoolExecutor(max(1, len(others))) as pool:
         return {each.node_id for each, found in zip(others, pool.map(answers, others), strict=True) if found}
 

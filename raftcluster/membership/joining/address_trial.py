@@ -56,7 +56,7 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
 
     def answer(message: Value) -> None:
         addresses = [to_address(each, "address") for each in field(message, "addresses", list)[: limits.VOTERS]]
-        stream.send({"findings": _try_all(addresses, _peer(stream)), "port": listen[1] if listener else 0})
+        stream.send({"findings": _try_all(addresses, _peer(stream), listen[0]), "port": listen[1] if listener else 0})
 
     try:
         yield answer
@@ -85,8 +85,14 @@ def as_member(
             notes.append(_warning(member.name, (member.host, member.port)))
 
     source = (_peer(stream)[0], field(answer, "port", int))
-    (finding,) = _try_all([advertised], _peer(stream), is_listening=bool(source[1]))
-    if finding != ANSWERS and source[1] and source != advertised and _try_all([source], _peer(stream)) == [ANSWERS]:
+    origin = sockets.bound(stream.socket)[0]
+    (finding,) = _try_all([advertised], _peer(stream), origin, is_listening=bool(source[1]))
+    if (
+        finding != ANSWERS
+        and source[1]
+        and source != advertised
+        and _try_all([source], _peer(stream), origin) == [ANSWERS]
+    ):
         why = "cannot be looked up" if finding == UNKNOWN else "does not answer"
         notes.append(f"{sockets.text(advertised)} {why}: {name} gets the address {sockets.text(source)}")
         advertised = source
@@ -113,7 +119,7 @@ def _peer(stream: Stream) -> Address:
     return host.removeprefix("::ffff:"), port
 
 
-def _try_all(addresses: Sequence[Address], peer: Address, *, is_listening: bool = True) -> list[str]:
+def _try_all(addresses: Sequence[Address], peer: Address, origin: str = "", *, is_listening: bool = True) -> list[str]:
     """The finding for each address. `peer` is the other end of the stream. Each gets a thread, as a look-up cannot be interrupted."""
     findings = [UNKNOWN] * len(addresses)
     is_same_host = sockets.is_local(peer[0])
@@ -122,7 +128,7 @@ def _try_all(addresses: Sequence[Address], peer: Address, *, is_listening: bool 
         found = [(each, port) for each in sockets.addresses(host) if is_same_host or not ip_address(each).is_loopback]
         if found:
             findings[position] = SILENT
-            if peer in found or (is_listening and any(map(_is_open, found))):
+            if peer in found or (is_listening and any(_is_open(each, origin) for each in found)):
                 findings[position] = ANSWERS
 
     threads = [
@@ -137,9 +143,9 @@ def _try_all(addresses: Sequence[Address], peer: Address, *, is_listening: bool 
     return list(findings)
 
 
-def _is_open(address: Address) -> bool:
+def _is_open(address: Address, origin: str) -> bool:
     try:
-        sockets.dial(address, time.monotonic() + limits.TRIAL_DIAL_SECONDS, lambda _: None).close()
+        sockets.dial(address, time.monotonic() + limits.TRIAL_DIAL_SECONDS, lambda _: None, origin).close()
     except OSError:
         return False
     return True

@@ -16,10 +16,10 @@ from raftcluster.arguments import to_address
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.host import Host
-from raftcluster.membership.api import INVITE_SECONDS, Members, facts_of
+from raftcluster.membership.api import INVITE_SECONDS, Members, emptied_remedy, facts_of
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.features import lacking
-from raftcluster.membership.generations import busy, check_key_accepted
+from raftcluster.membership.generations import COLLECT_MS, busy, check_key_accepted
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
@@ -43,6 +43,7 @@ log = logging.getLogger("raftcluster.cluster")
 Progress = Callable[[str], None]
 REJOIN_REASON: Final = "it rejoins without its data"
 MOVE_REASON: Final = "the host that joins cannot look up its name"
+ABSENT_REASON: Final = "a host joins while another one that has joined is not running"
 READMISSION_REASON: Final = "it has slept through a generation"
 
 
@@ -57,9 +58,11 @@ class Admission:
         on_refused: Callable[[str, str, str], None] = lambda code, address, reason: None,
         answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
+        linked: Callable[[], Collection[str]] | None = None,
     ) -> None:
         """`on_refused(code, address, reason)` is called for each refusal; `answer(stream, question)` answers requests
-        for a tombstone; `members()` removes those that rejoin."""
+        for a tombstone; `members()` removes those that rejoin; `linked()` has the members that are up."""
+        self._linked = linked
         self._host = host
         self._clock = clock
         self._on_refused = on_refused
@@ -190,7 +193,13 @@ class Admission:
         joiner = [*(asked[name] for name in fields), request_hash(asked["request"]), asked["request"]]
         command = ["begin", str(uuid.uuid4()), joiner]
         command = attributed(command, asked["name"], peer_host(stream), asked.get("reason", ""))
-        number = self.begin(command, _progress(stream), lambda: self._prepare_generation(asked))
+        try:
+            number = self.begin(command, _progress(stream), lambda: self._prepare_generation(asked))
+        except Rejected as error:
+            known = self._host.query("cluster", ClusterView.read).named(asked["name"])
+            if known is not None and known.node_id != asked["node"]:
+                error.remedy = "; ".join(filter(None, [emptied_remedy(known.name), error.remedy]))
+            raise
         if moved is not None:
             self._members().move(self._host.id, *moved, reason=MOVE_REASON, author=asked["name"])
         self._send_bundle(stream, asked["node"], number, [request_fingerprint(asked["request"])])
@@ -269,18 +278,32 @@ class Admission:
         raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """For a member that rejoins, begin a generation that excludes members which are down: they may have to rejoin as well.
-        The one that `begin` starts would be aborted."""
-        view = self._host.query("cluster", ClusterView.read)
-        if "former" not in asked or asked["node"] in view.members:
+        """Begin the joiner's generation if the one that `begin` starts would be aborted for members that are down.
+
+        Learners are left out, and readmitted when they start. For a member that rejoins so are all: they may have to rejoin as well.
+        """
+        view, token = self._host.query("cluster", ClusterView.read), self._invitation(asked["token"])
+        if token is None or token.used_by is not None or token.revoked or token.expires <= view.time:
             return
-        if view.pending is not None and view.pending.phase != "collect":
+        is_rejoining, absent = "former" in asked, self._absent_learners(view)
+        if not is_rejoining and not absent:
+            return
+        if view.pending is not None:
+            if view.pending.phase == "collect":
+                return
             raise busy(view.pending)  # It might end just before `begin` is applied.
-        if view.pending is None:
-            token = self._invitation(asked["token"])
-            if token is not None and token.used_by is None and not token.revoked and token.expires > view.time:
-                rotate = ["rotate", str(uuid.uuid4()), [], False]
-                self._host.propose("cluster", attributed(rotate, asked["name"], self._host.name, REJOIN_REASON))
+        if not is_rejoining and (new := [each.name for each in absent if view.time - each.joined_at < COLLECT_MS]):
+            raise rejected("generation-under-way", f"{', '.join(new)} has just joined, and may be starting")
+        excluded = [] if is_rejoining else [each.node_id for each in absent]
+        rotate = ["rotate", str(uuid.uuid4()), excluded, not is_rejoining]
+        reason = REJOIN_REASON if is_rejoining else ABSENT_REASON
+        self._host.propose("cluster", attributed(rotate, asked["name"], self._host.name, reason))
+
+    def _absent_learners(self, view: ClusterView) -> list[Member]:
+        """The learners that a generation would wait for, and that have no link with this node."""
+        up = view.live() if self._linked is None else self._linked()
+        awake = [each for each in view.live().values() if each.generation and not each.asleep_since]
+        return [each for each in awake if each.role == "learner" and each.node_id not in up]
 
     def _invitation(self, token_id: str) -> Invitation | None:
         if not token_id.isalnum():
@@ -298,6 +321,10 @@ class Admission:
             verify_token_signature(token.public_key, message, asked["proof"])
         except Rejected as error:
             raise rejected("token-proof", "the proof is not the token's", remedy=error.remedy) from error
+        name = asked["name"]
+        if token.name != name:
+            text = f"token {token.token_id} invites {token.name}, not {name}"
+            raise rejected("token-name", text, subject=name, remedy=f"join with --node {token.name}")
         self._check_compatible(view, asked)
 
     def _check_compatible(self, view: ClusterView, asked: dict[str, Any]) -> None:

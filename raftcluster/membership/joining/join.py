@@ -164,7 +164,7 @@ def join(
     hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
-        root, stream = _dial(address, token, hello, progress)
+        root, stream = _dial(address, listen[0], token, hello, progress)
         with closing(stream):
             cluster_id = verify_root(root)[0]
             keystore = Keystore(directory, cluster_id, node_id)
@@ -200,36 +200,38 @@ def join(
 
 
 def _dial(
-    address: Address, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
+    address: Address, origin: str, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
 ) -> tuple[bytes, Stream]:
     """The root of the host at `address`, and a connection that is verified with it."""
-    root = _root(address, token, hello, progress)
+    root = _root(address, origin, token, hello, progress)
     try:
-        return root, dial_rooted(address, root, hello)
+        return root, dial_rooted(address, root, hello, origin=origin)
     except Refused as refused:
-        if refused.reason != "untrusted" or _presented_root(address) == root:
+        if refused.reason != "untrusted" or _presented_root(address, origin) == root:
             raise
     # The host has switched to the next generation meanwhile, as it does soon after another host has joined.
-    root = _root(address, token, hello, progress)
-    return root, dial_rooted(address, root, hello)
+    root = _root(address, origin, token, hello, progress)
+    return root, dial_rooted(address, root, hello, origin=origin)
 
 
-def _presented_root(address: Address) -> bytes:
+def _presented_root(address: Address, origin: str) -> bytes:
     """Not verified."""
-    stream = dial_untrusted(address)
+    stream = dial_untrusted(address, origin=origin)
     stream.close()
     return bytes(stream.greeting["root"])
 
 
-def _root(address: Address, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]) -> bytes:
+def _root(
+    address: Address, origin: str, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
+) -> bytes:
     """The root that the host at `address` presents, once it is the token's or proves to be its successor."""
-    root = _presented_root(address)
+    root = _presented_root(address, origin)
     found, where = certificate_hash(root), f"{address[0]}:{address[1]}"
     if found == token.root_hash:
         progress("the root matches the token")
         return root
     try:
-        links = _from_token(token, request_chain(address, token.root_hash, hello))
+        links = _from_token(token, request_chain(address, token.root_hash, hello, origin=origin))
     except Rejected as error:
         if error.code != "chain-unknown":
             raise

@@ -112,7 +112,7 @@ class Bundle:
             [ManifestLink.check(values) for values in field(message, "chain", list)],
         )
         for number, root in found.roots.items():
-            if verify_root(root, allow_expired=True) != (found.facts.cluster_id, number):
+            if verify_root(root, check_dates=False) != (found.facts.cluster_id, number):
                 raise FrameError(f"the bundle's root of generation {number} is another one's", subject="bundle")
         chained = {each.content().generation: each.root for each in found.chain if each.root}
         same = [number for number, root in found.roots.items() if chained.get(number) == root]
@@ -192,7 +192,7 @@ def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type
 
 
 def request_chain(
-    address: Address, since: bytes | int, hello: Mapping[str, Any], *, cluster_id: str | None = None
+    address: Address, since: bytes | int, hello: Mapping[str, Any], *, cluster_id: str | None = None, origin: str = ""
 ) -> list[ManifestLink]:
     """Fetch the public chain of the host at `address`; it is not verified. `since`: hash of a root, or number of a
     link.
@@ -201,7 +201,7 @@ def request_chain(
     another cluster than `cluster_id`, and `Unavailable` for any other refusal, since an unauthenticated host proves
     nothing; `LinkRefused`, `FrameError`.
     """
-    with closing(dial_untrusted(address, hello)) as stream:
+    with closing(dial_untrusted(address, hello, origin=origin)) as stream:
         theirs = stream.greeting["cluster"]
         if cluster_id is not None and theirs != cluster_id:
             raise OtherCluster(

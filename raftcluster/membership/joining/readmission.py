@@ -50,9 +50,12 @@ class ReadmissionClient:
         node_id: str,
         hello: Mapping[str, Any],
         *,
+        origin: Callable[[], str] = lambda: "",
         clock: Callable[[], float] = time.time,
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`origin` returns the host at which this node listens."""
+        self._origin = origin
         self._keystore = keystore
         self._cluster_id = cluster_id
         self._node_id = node_id
@@ -90,7 +93,7 @@ class ReadmissionClient:
 
     def _ask(self, peer: Peer, known: ManifestLink, presented: int) -> StoredTrust | None:
         since = known.content().sequence
-        links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id)
+        links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin())
         links = manifest_chain.after(links, known)
         newest = manifest_chain.verify(links, cluster_id=self._cluster_id)
         with self._removal_checked(newest):
@@ -124,7 +127,7 @@ class ReadmissionClient:
 
     def _check_member(self, address: Address, root: bytes) -> None:
         """Raise the peer's refusal when this node is no member any more."""
-        with closing(dial_rooted(address, root, self._hello, allow_expired=True)) as stream:
+        with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
             stream.receive()
             stream.send({"member": self._node_id})
             answer = stream.receive()
@@ -134,7 +137,7 @@ class ReadmissionClient:
     def _request_bundle(
         self, address: Address, root: bytes, known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]]
     ) -> StoredTrust:
-        with closing(dial_rooted(address, root, self._hello, allow_expired=True)) as stream:
+        with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
             challenge = field(stream.receive(), "nonce", bytes)
             own = secrets.token_bytes(NONCE_BYTES)
             assert stream.peer_certificate is not None, "dial_rooted has verified one"

@@ -1,0 +1,171 @@
+"""What happens to the members of real clusters: wrong clocks, copies, emptied hosts, hosts that are started late or together."""
+
+from __future__ import annotations
+
+import datetime
+import shutil
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import Node
+from raftcluster.errors import LinkRefused, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
+from raftcluster.membership import decisions, recovery_statement
+from raftcluster.membership.address_change import readdress
+from raftcluster.membership.joining import admission
+from raftcluster.membership.tables import ClusterView
+from raftcluster.transport import certificates
+from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+HERE = "127.0.0.1"
+
+
+class WallClock:
+    """That of all nodes in this process."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.days = 0
+        real = time.time_ns
+        monkeypatch.setattr(time, "time_ns", lambda: real() + self.days * 86_400 * 10**9)
+        monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
+        now = SimpleNamespace(now=lambda zone: datetime.datetime.fromtimestamp(time.time(), zone))
+        monkeypatch.setattr(certificates, "datetime", SimpleNamespace(**{**vars(datetime), "datetime": now}))
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster
+
+
+def join(cluster: Cluster, number: int, token: Any = None, name: str = "") -> None:
+    first, name = cluster.nodes[0], name or f"mx{number}"
+    place = {"node": name, "listen": (HERE, free_ports(1)[0])}
+    joined(cluster.path(number), address=first.mesh.address, token=token or first.members.invite(name), **place)
+
+
+def alarm(node: Node, code: str) -> str:
+    return eventually(lambda: node.status()["alarms"].get(code, ""), SECONDS, f"the alarm {code}")
+
+
+def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = WallClock(monkeypatch)
+    for name in ("RETRY_MS", "POSTDATED_MS"):
+        monkeypatch.setattr(decisions, name, 0)
+
+    def is_renewed() -> bool:
+        shown = cluster.nodes[0].certs.show()
+        return all(each.not_before < time.time() < each.not_after for each in shown.certificates) and cluster.settled()
+
+    with Cluster(tmp_path, 3) as cluster:
+        clock.days = 100
+        eventually(is_renewed, SECONDS, "certificates of that day")
+        for number in range(3):
+            cluster.stop(number)
+        clock.days = 0
+        first = cluster.start(0, ready_seconds=0)
+        assert "Check the clocks" in alarm(first, "certificate-not-yet-valid") and first.certs.show().due
+        for number in (1, 2):
+            cluster.start(number, ready_seconds=0)
+        eventually(is_renewed, SECONDS, "certificates of today")
+        eventually(lambda: "certificate-not-yet-valid" not in first.status()["alarms"])
+        assert not first.certs.show().due
+
+
+def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        number = max(cluster.nodes, key=lambda each: cluster.nodes[each].id)
+        cluster.stop(number)
+        shutil.copytree(cluster.path(number), tmp_path / "copy")
+        original = cluster.start(number)
+        original.config.set("after", "the copy")
+        eventually(cluster.settled, SECONDS)
+        readdress(tmp_path / "copy", listen=("127.0.0.4", free_ports(1)[0]))
+        with Node.open(tmp_path / "copy", ready_seconds=0) as copy:
+            failure = eventually(lambda: copy.failure, SECONDS, "the copy stops")
+        assert isinstance(failure, LinkRefused) and "a copy of its data directory at 127.0.0.4" in failure.message
+        original.config.set("after", "its end")
+        assert original.failure is None and original.members.get(original.name).host == HERE
+
+
+def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(
+    one: Cluster, impatient: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(admission, "COLLECT_MS", 0)
+    join(one, 1)
+    join(one, 2)
+    for number in (2, 1):
+        one.start(number)
+    eventually(one.settled, SECONDS, "all three vote")
+
+
+def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(one: Cluster) -> None:
+    first = one.nodes[0]
+    tokens = {number: first.members.invite(f"mx{number}") for number in (1, 2)}
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(partial(join, one), tokens, tokens.values()))
+        eventually(lambda: first.certs.show().pending is None, SECONDS)
+        named: list[int] = []
+
+        def on_apply(index: int) -> None:
+            view = first.query("cluster", ClusterView.read)
+            if view.head is not None and len(first._replica.journal.voters()) == 3:
+                named.append(len(view.head.content().voters))
+
+        first.on_apply("cluster", on_apply)
+        list(pool.map(one.start, tokens))
+    eventually(lambda: named, SECONDS, "three voters")
+    one.stop(0)
+    assert set(named) == {3}, "those that can decide can endorse"
+    one.leader()
+    one.nodes[1].members.remove("mx0")
+
+
+def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "raftcluster.node.node.RecoveryInquiry", partial(recovery_statement.RecoveryInquiry, look_s=0.05)
+    )
+    monkeypatch.setattr(recovery_statement, "RETRY_SECONDS", 0.5)
+    with Cluster(tmp_path, 1) as cluster:
+        first, remedy = cluster.nodes[0], "members replace mx1.example.org mx1.example.org"
+        token = first.members.invite("mx1.example.org")
+        with pytest.raises(Rejected, match=r"not mx1 \(join with --node mx1\.example\.org"):
+            join(cluster, 1, token)
+        join(cluster, 1, token, "mx1.example.org")
+
+        shutil.rmtree(cluster.path(1))
+        cluster.path(1).mkdir()
+        with pytest.raises(StorageRefusal, match="members replace"):
+            cluster.start(1)
+        with pytest.raises(Rejected, match=remedy):
+            first.members.invite("mx1.example.org")
+        with pytest.raises(Rejected, match=remedy):
+            join(cluster, 1, token, "mx1.example.org")
+
+        member = first.members.get("mx1.example.org")
+        raftcluster.init(cluster.path(2), cluster="test", node=member.name, listen=(member.host, member.port))
+        cluster.start(2)
+        assert remedy in alarm(first, "other-cluster")
+
+
+def test_a_move_without_a_quorum_says_what_took_effect(tmp_path: Path, soon_told: None) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.stop(1)
+        (port,) = free_ports(1)
+        with pytest.raises(
+            (Unavailable, OutcomeUnknown), match=f"mx0 dials and admits mx1 at {HERE}:{port}, but no quorum"
+        ):
+            cluster.nodes[0].members.move("mx1", HERE, port, wait_s=0)
+        eventually(lambda: [each.address for each in cluster.nodes[0].mesh.peers.values()] == [(HERE, port)])
