@@ -57,7 +57,8 @@ def init(
     """
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
-    return creation.init(
+    before = firewall_record(listen, firewall, progress)
+    cluster_id = creation.init(
         path,
         node,
         listen,
@@ -65,11 +66,17 @@ def init(
         product,
         cluster=cluster,
         lab=lab,
-        firewall=firewall_record(listen, firewall, progress),
+        firewall=before,
         realm=_realm(realm),
         reason=reason,
         author=author,
     )
+    if before is not None and Nft().node_tables(listen[1]):
+        progress(
+            f"warning: a node has used port {listen[1]} of this host before, and this is a new cluster. To return to that node's "
+            f"cluster instead, empty the directory and join with the token of: raftcluster members replace {node} {node}"
+        )
+    return cluster_id
 
 
 def join(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+import socket
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -66,7 +67,8 @@ class Kernel(Nft):
                     if body["name"] not in (held.get("table"), held.get("name"))
                 ]
             elif kind == "element" or verb == "flush":
-                (found,) = [each["set"] for each in self.objects if each.get("set", {}).get("name") == body["name"]]
+                sets = [each["set"] for each in self.objects if "set" in each]
+                (found,) = [each for each in sets if (each["table"], each["name"]) == (body["table"], body["name"])]
                 found["elem"] = [] if verb == "flush" else [*found.get("elem", []), *body["elem"]]
             elif thing not in [
                 {k: {n: v for n, v in b.items() if n != "handle"}} for e in self.objects for k, b in e.items()
@@ -329,6 +331,20 @@ class ReconcilerFixture:
 @pytest.fixture
 def fixture(tmp_path: Path) -> ReconcilerFixture:
     return ReconcilerFixture(tmp_path / "node", Kernel())
+
+
+def test_a_former_table_is_removed_unless_another_node_may_listen(fixture: ReconcilerFixture) -> None:
+    former, elsewhere = "raftcluster_" + 12 * "a", "raftcluster_" + 12 * "b"
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        port = fixture.reconciler.port = own.getsockname()[1]
+        fixture.kernel.apply([*Table(former, port).creation(), *Table(elsewhere, 1).creation()])
+        with socket.create_server(("127.0.0.2", port)):
+            fixture.reconciler.step()
+        said = fixture.reconciler.troubles()["firewall-foreign"]
+        assert "a port of its own" in said and "nft insert" not in said
+        fixture.reconciler.step()
+    assert fixture.reconciler.troubles() == {}
+    assert [each["table"]["name"] for each in fixture.kernel.objects if "table" in each] == [elsewhere, NAME]
 
 
 def test_the_table_follows_the_membership(fixture: ReconcilerFixture) -> None:

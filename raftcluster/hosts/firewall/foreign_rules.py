@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raftcluster.hosts.firewall.table import PREFIX, Json, flags
+from raftcluster.hosts.firewall.table import Json, flags, is_node_table
 from raftcluster.hosts.firewall.verdicts import ChainVerdicts
 
 ChainKey = tuple[str, str, str]
@@ -73,7 +73,7 @@ def obstacles(
         if "drop" not in outcomes or "dormant" in flags(tables[family, table]):
             continue
         # The table of another node admits only that node's cluster.
-        is_certain = outcomes == {"drop"} or table.startswith(PREFIX)
+        is_certain = outcomes == {"drop"} or is_node_table(table)
         if not is_certain:
             why = f"it cannot be told whether its rules let the other nodes reach tcp port {port}"
         elif "return" in verdicts:
@@ -92,6 +92,8 @@ def obstacles(
 def _opening_command(key: ChainKey, table: Json, siblings: Collection[str], port: int) -> str:
     """The command that accepts `port` in a chain. `siblings` are the names of all chains in its table."""
     family, table_name, name = key
+    if is_node_table(table_name):
+        return "give each node of this host a port of its own (serve --listen)"
     # INPUT_ZONES is a chain of firewalld with its iptables backend.
     if table_name == "firewalld" or "INPUT_ZONES" in siblings:
         return f"firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"

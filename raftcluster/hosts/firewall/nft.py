@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.firewall import iptables
 from raftcluster.hosts.firewall.foreign_rules import obstacles
-from raftcluster.hosts.firewall.table import Table, lasting_rules, table_name
+from raftcluster.hosts.firewall.table import Table, is_node_table, lasting_rules, table_name
 
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
@@ -67,11 +67,19 @@ class Nft:
     def prepare(self, port: int, say: Callable[[str], None]) -> dict[str, Any]:
         """Return the "before" of node.json, with which `remove_table` compares the rules at the node's end. Changes nothing.
 
-        Calls `say` for each foreign rule that blocks the port or may do so, with a remedy.
+        Calls `say` for each foreign rule that blocks the port or may do so, with a remedy. A former node's table is not
+        foreign: the new node removes it.
         """
-        for each in obstacles(self.ruleset(), port):
-            say(f"firewall: {each}")
-        return {"ruleset": self.digest(), "terse": True}
+        found = obstacles(self.ruleset(), port)
+        for each in found:
+            if not is_node_table(each.table):
+                say(f"firewall: {each}")
+        orphan = next((each.table for each in found if is_node_table(each.table)), None)
+        return {"ruleset": self.digest(orphan), "terse": True}
+
+    def node_tables(self, port: int) -> list[str]:
+        """The tables that nodes of this host have made for `port`."""
+        return [each.table for each in obstacles(self.ruleset(), port) if is_node_table(each.table)]
 
     def remove_table(self, node_id: str, port: int, before: Mapping[str, Any]) -> tuple[str, bool]:
         """Delete a node's table if it exists. Returns its name, and true if the other rules are as they were `before` the node."""

@@ -22,10 +22,11 @@ from typing import Any, Final
 
 from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
-from raftcluster.hosts.firewall.foreign_rules import obstacles
+from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.hosts.firewall.table import KernelTable, Table, nft_address
+from raftcluster.hosts.firewall.table import KernelTable, Table, is_node_table, nft_address
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import sockets
 
 log = logging.getLogger("raftcluster.firewall")
 
@@ -133,7 +134,7 @@ class FirewallReconciler(Background):
             try:
                 found = self._reconcile(table)
                 versions = {4 if "." in each else 6 for each in wanted.links.values() or table.sources}
-                foreign = obstacles(self._nft.ruleset(), self.port, self.table, versions)
+                foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
             except Refusal as error:
                 self._fail(error)
                 return
@@ -170,6 +171,17 @@ class FirewallReconciler(Background):
             if added or removed:
                 self._note("firewall-changed", table=table.name, added=added, removed=removed)
         return found
+
+    def _remove_orphans(self, found: list[Obstacle]) -> list[Obstacle]:
+        """Remove the tables that former nodes have left for this port, and return the other obstacles. They stay while another
+        socket listens at the port: that may be a node at another address of this host."""
+        orphans = [each.table for each in found if is_node_table(each.table)]
+        if not orphans or sockets.listeners(self.port) > 1:
+            return found
+        for name in orphans:
+            self._nft.apply(Table(name, self.port).removal())
+            log.warning("table %s of a former node is removed: it kept members from port %d", name, self.port)
+        return [each for each in found if each.table not in orphans]
 
     def _create(self, table: Table) -> None:
         self._nft.apply(table.creation())

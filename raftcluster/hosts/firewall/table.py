@@ -12,6 +12,7 @@ a removed address is cut off at once.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -151,6 +152,11 @@ class KernelTable:
 def table_name(node_id: str) -> str:
     """Differs between two nodes on one host."""
     return PREFIX + node_id.replace("-", "")[:12]
+
+
+def is_node_table(name: str) -> bool:
+    """True for a name that `table_name` makes."""
+    return re.fullmatch(PREFIX + "[0-9a-f]{12}", name) is not None
 
 
 def flags(body: Json) -> list[str]:

@@ -20,6 +20,7 @@ from raftcluster.errors import ChecksFailed
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.firewall.foreign_rules import obstacles
+from raftcluster.hosts.firewall.table import is_node_table
 from raftcluster.hosts.preflight.connectivity import WORKERS, PortHost, PortResults, connect_all
 from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.facts import PYTHON, HostFacts
@@ -293,8 +294,7 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
         found = obstacles(facts.ruleset, port)
     except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is another host's
         return [_unknown("its rules are listed in an unknown format")]
-    if facts.node is not None:
-        found = [each for each in found if not each.table.startswith("raftcluster")]
+    found = [each for each in found if not is_node_table(each.table)]  # The node keeps or removes it.
     blocked = [
         (
             Outcome.FAILED if each.is_certain else Outcome.UNKNOWN,

@@ -1,0 +1,68 @@
+"""Hosts as sites have them: with a second address, behind NAT, with the firewall table of an earlier node."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from tests.e2e.hosts import LINK, Hosts
+from tests.e2e.node import PORT, RaftNode, settle
+from tests.support.helpers import eventually
+
+ROUTER = "10.77.0.254"
+NAT = f"""
+table ip router {{
+    chain out {{ type nat hook postrouting priority 100; oifname "{LINK}" snat to {ROUTER}; }}
+    chain in {{ type filter hook input priority 0; iifname "{LINK}" ct state new drop; }}
+}}
+"""
+
+
+def root(hosts: Hosts, number: int, *words: str) -> str:
+    done = hosts.run(number, *words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_second_addresses_nat_and_the_table_of_a_former_node(hosts: Hosts, tmp_path: Path) -> None:
+    first, second, hidden = nodes = [RaftNode(hosts, number, tmp_path) for number in hosts.numbers]
+    for number, address in ((1, "10.77.0.11"), (2, "10.77.0.12"), (3, ROUTER)):
+        root(hosts, number, "ip", "address", "add", f"{address}/24", "dev", LINK)
+        nodes[number - 1].address = f"{address}:{PORT}"
+    root(hosts, 3, "nft", NAT)
+    try:
+        # The second host has had a cluster of its own.
+        second.init()
+        second.serve()
+        again = second.command("init", "--name", "e2e", "--listen", second.address)
+        assert again.returncode == 8 and "nft" not in again.stderr, "nobody is advised to open the live table"
+        second.stop()
+        shutil.rmtree(second.directory)
+        assert "members replace" in second.command("init", "--name", "e2e", "--listen", second.address).stderr
+        shutil.rmtree(second.directory)
+
+        first.init()
+        first.serve()
+        token = first.said("invite", "mx2", "--address", "10.77.0.12")
+        second.said("join", first.address, "--node", "mx2", "--listen", second.address, stdin=token)
+        second.serve()
+        settle([first.directory, second.directory])
+        table = eventually(lambda: second.asked("status")["firewall"].get("table"))
+        assert root(hosts, 2, "nft", "list", "tables") == f"table inet {table}\n"
+        assert second.asked("status")["firewall"]["members"] == ["10.77.0.11"]
+
+        token = first.said("invite", "mx3", "--address", ROUTER)
+        hidden.said("join", first.address, "--node", "mx3", "--arbiter", "--advertise", hidden.address, stdin=token)
+        hidden.launch()
+        eventually(lambda: hidden.command("status").returncode == 0)
+        settle(each.directory for each in nodes)
+        first.said("certs", "rotate")
+        settle(each.directory for each in nodes)
+        first.kill()
+        eventually(
+            lambda: second.command("config", "set", "quorum", "kept").returncode == 0,
+            what="the host behind NAT is the second vote",
+        )
+    finally:
+        for node in nodes:
+            node.stop()
