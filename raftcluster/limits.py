@@ -179,16 +179,27 @@ MOVE_IN_TOOL_SECONDS: Final = 300.0  # for a tool that reads another greylister'
 # --- DNS
 
 DNS_WAIT_SECONDS: Final = 1.0  # of a check; then it goes on without the answer
-DNS_SILENT_CHECKS: Final = 3  # that wait in vain, with no answer between them: the name servers are silent
-DNS_SILENT_WAIT_SECONDS: Final = 0.02  # of a check while they are: enough for the cache
+DNS_NEXT_SERVER_SECONDS: Final = 0.2  # without an answer; then the next name server is asked, too
+DNS_PROBES: Final = 3  # that fail in a row: the name server or block list does not work
+DNS_PROBE_SECONDS: Final = 5.0  # at least, between two tests of the name servers
+DNSBL_TEST_SECONDS: Final = 60.0  # between two tests of a block list
+DNS_SILENT_WAIT_SECONDS: Final = 0.02  # of a check while no name server works: enough for the cache
+DNS_ANSWER_PARTS: Final = 1_000  # labels and strings, some 300 TXT records; a larger answer counts as empty
 DNS_QUERY_SECONDS: Final = 5.0  # of one question; one that has failed is not repeated for as long
-DNS_LOOKUPS: Final = 100  # checks whose look-ups hold sockets; further ones go without
+DNS_LOOKUPS: Final = (
+    100  # checks whose look-ups hold sockets, before and after a deferral each; further ones go without
+)
 DNS_CACHE_BYTES: Final = 8_192 * KIB  # some 10,000 answers
 DNS_CACHE_SECONDS: Final = 3_600.0  # whatever the time to live: a corrected record acts within the hour
-DNS_ABSENT_SECONDS: Final = 300.0  # for which a name is believed to have no record
+DNS_ABSENT_SECONDS: Final = 300.0  # at most, for which a name is believed to have no record
 SPF_SECONDS: Final = 20.0  # of one evaluation (RFC 7208, 4.6.4)
-SPF_RECORD_BYTES: Final = 4 * KIB  # a longer record is ignored: each of its terms costs time
-SPF_MACROS: Final = 16  # a record with more is ignored: each may expand to a whole address
+# Of all records of one evaluation, because each costs time; beyond them the result is permerror:
+SPF_QUESTIONS: Final = 24  # ten terms, one of them an `mx` of ten hosts, and the client's names
+SPF_NETWORKS: Final = 600  # terms of any kind, addresses, and labels of mail hosts
+SPF_TERMS: Final = 64  # besides the networks that do not have the client
+SPF_TERM_BYTES: Final = 1_500  # of these
+SPF_MACROS: Final = 16  # each may expand to a whole address
+SPF_CLIENT_NAMES: Final = 2  # for `ptr`; further ones are ignored, because the client chooses them
 
 # --- the greylist's lists
 LIST_FILES: Final = 100  # that are imported, and as many that are being uploaded

@@ -13,11 +13,12 @@ from typing import Final, NamedTuple
 
 from raftcluster.greylist.idn import to_ascii_address
 from raftcluster.limits import ADDRESS_BYTES
-from raftcluster.machines.greylist.rules import normal_recipient
+from raftcluster.machines.greylist.rules import normal_recipient, normal_sender, to_bytes
 from raftcluster.native import in_c
 
 _RECIPIENTS_KEPT: Final = 4_096
 _TAG: Final = re.compile(rb"(?:^|(?<==))(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=[^@])")
+_TAG_BEHIND: Final = re.compile(rb"(?:^|(?<==))prvs=(?![0-9]{4}[0-9a-f]{6}=)([^=]++)=[0-9]{4}[0-9a-f]{6}(?=@)")
 _TOKEN: Final = re.compile(rb"[0-9a-z]{8,}")
 _RANDOM: Final = re.compile(
     rb"^[0-9a-f]+$|[0-9][a-z]+[0-9]|[0-9]{8}|^(?=.{12}).*[0-9][a-z]|^(?=[a-z]{17}).*[b-df-hj-np-tv-z]{5}|.{24}"
@@ -55,7 +56,14 @@ def simple_sender(sender: str | bytes) -> bytes:
 
 def plain_address(address: bytes) -> bytes:
     """An address with its domain in ASCII, and without a BATV tag, even inside an SRS address."""
-    return to_ascii_address(_TAG.sub(b"", address) if address.count(b"=") else address)
+    return to_ascii_address(_TAG.sub(b"", _TAG_BEHIND.sub(rb"\1", address)) if address.count(b"=") else address)
+
+
+def plain_sender(given: str | bytes, normal: bytes) -> bytes:
+    """The `plain_address` of a sender. Of `prvs=user=TAG@d` the normal form has kept the tag, and lost the user."""
+    if given[:5].lower() in ("prvs=", b"prvs=") and len(given) <= ADDRESS_BYTES:
+        normal = normal_sender(_TAG_BEHIND.sub(rb"\1", to_bytes(given).lower()))
+    return plain_address(normal)
 
 
 @in_c

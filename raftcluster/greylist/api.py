@@ -8,7 +8,7 @@ The way of a check:
    deadline, or `replicate` is off, this node answers alone.
 3. The outcome becomes a `Verdict`, which is logged.
 
-`dns_checks` may overturn an exemption of step 1, or a deferral of step 2.
+`dns_checks` may overturn an exemption of step 1, or a verdict of step 2.
 
 So a check always has a verdict; only arguments that can never be checked raise `Rejected`.
 """
@@ -35,7 +35,14 @@ from raftcluster.greylist import provider_ranges
 from raftcluster.greylist.allowed_clients import AllowedClients
 from raftcluster.greylist.correspondents import Correspondents
 from raftcluster.greylist.decider import Decider, OnVerdict
-from raftcluster.greylist.dns_checks import DnsChecks, is_exempt, objection, spf_pool
+from raftcluster.greylist.dns_checks import (
+    CORRESPONDENT,
+    DnsChecks,
+    is_exempt,
+    may_be_correspondent,
+    objection,
+    spf_pool,
+)
 from raftcluster.greylist.exemptions import (
     EXPLANATIONS,
     PROVIDER_NAMES,
@@ -150,7 +157,7 @@ class Greylist:
     ) -> Verdict:
         """Decide about one recipient of one message.
 
-        `client` is the IP address of the SMTP client, `client_name` its verified host name; `sender` and `recipient` are the envelope's as
+        `client` is the IP address of the SMTP client, `client_name` its verified host name or `unknown`; `sender` and `recipient` are the envelope's as
         received, with an empty null sender. `instance` names the SMTP transaction: a repetition for the same recipient in the same
         transaction gets the same verdict and counts once. `helo` is logged, and stands for the null sender in SPF.
         """
@@ -357,7 +364,13 @@ class Greylist:
         explanation = self._explain(mail, consistency, is_overturned=bool(remark))
         if remark:
             reason = SILENT
-        elif reason in (SILENT, LISTED) and explanation["seconds_left"]:
+        if self._dns is not None and reason == SILENT and explanation["rule"] == CORRESPONDENT:
+            if question := self._dns.question_about_correspondent(settings, mail):
+                facts = self._dns.facts(question)
+                if objection(facts):
+                    remark = objection(facts)
+                    explanation = self._explain(mail, consistency, is_overturned=True, is_authentic=False)
+        elif not remark and reason in (SILENT, LISTED) and explanation["seconds_left"]:
             remark = suspicion(client_name, client) if settings.clients == "suspicious" else ""
             if self._dns is not None and (question := self._dns.question_after_deferral(settings, mail)):
                 facts = self._dns.facts(question)
@@ -365,15 +378,22 @@ class Greylist:
                     reason = SPF
                 elif pool := spf_pool(mail, facts):
                     explanation = self._explain(mail._replace(pool=pool), consistency)
+                elif reason == SILENT and may_be_correspondent(settings, mail, facts):
+                    explanation = self._explain(mail, consistency, is_authentic=True)
         if reason in EXPLANATIONS:
             text, now = f"no wait: {EXPLANATIONS[reason]}", explanation["cluster_time_ms"]
             explanation.update(action=PASS, rule=reason, text=text, seconds_left=0, passes_at_ms=now)
         elif remark:
             explanation["text"] += f"; not exempt: {remark}"
+        if reason in (SILENT, LISTED, UNSUSPICIOUS) or request.exemption:
+            explanation["text"] = "; ".join((explanation["text"], *self.troubles().values()))
         return {**explanation, "spf": facts.spf.result}
 
-    def _explain(self, mail: Mail, consistency: Consistency, is_overturned: bool = False) -> dict[str, Value]:
-        """The explanation by lists and records. `is_overturned`: an entry that allows the mail does not count."""
+    def _explain(
+        self, mail: Mail, consistency: Consistency, is_overturned: bool = False, is_authentic: bool | None = None
+    ) -> dict[str, Value]:
+        """The explanation by lists and records. `is_overturned`: an entry that allows the mail does not count. `is_authentic` is SPF's
+        word on a correspondent."""
         current = self._decider.read("local")
         ruling = self.lists.ruling(*mail[:4], current.opted_in_only, consistency)
         if is_overturned:
@@ -381,7 +401,9 @@ class Greylist:
         if current.former_widths:
             self._allowed_clients.refresh()
         request = CheckRequest(self._host.id, self._node, current, mail, self._allowed_clients.allow)
-        if ruling.rule == LISTED:
+        if is_authentic:
+            request = request.repeated(mail, is_authentic=True)
+        if ruling.rule == LISTED or is_authentic is False:
             request.require_wait()
         elif self._local is not None:
             self._local.find_allowed_network(request)
@@ -393,6 +415,16 @@ class Greylist:
         return explanation
 
     aexplain = twin(explain)
+
+    def troubles(self) -> dict[str, str]:
+        """Alarm code -> text, while this node lacks look-ups that the settings need. Never waits."""
+        settings = self.known_settings
+        zones = settings.dnsbl_zones() if settings.spf != "off" or settings.clients == "suspicious" else []
+        if self._dns is not None:
+            return self._dns.lookups.troubles(zones) if zones or settings.spf != "off" else {}
+        if needing := "dnsbl" if zones else "spf=exempt" if settings.spf == "exempt" else "":
+            return {"dns": f"the greylist setting {needing} needs a name server (serve with --nameserver system)"}
+        return {}
 
     def stats(self, *, consistency: Consistency = "local") -> dict[str, Value]:
         """Counts of the cluster since its creation, and of this node since its start.

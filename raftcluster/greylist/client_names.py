@@ -2,7 +2,7 @@
 
 The hosts of one organisation retry each other's mail. The customers of an access or cloud provider have names below one domain, too, but
 nothing else in common. Their names have a word such as `dsl`, the address, or a serial number. Large senders also number their hosts by address
-(`a8-31.smtp-out.amazonses.com`), so a word such as `smtp` outweighs numbers.
+(`a8-31.smtp-out.amazonses.com`), so a word such as `smtp`, also in the registered domain, outweighs numbers.
 
 Names are judged on the node, never in `apply`: nodes may have different editions of the Public Suffix List.
 """
@@ -33,7 +33,8 @@ _CUSTOMER: Final = _words(
     "unassigned vps vmi? vds vserver compute cloudapp instance droplet dedicated"
 )
 _RENTED: Final = _words("static vps vmi? vds vserver compute cloudapp instance droplet dedicated googleusercontent")
-_MAIL: Final = re.compile(r"mail|smtp|outbound|outgoing|relay|(?<![a-z])(?:mta|mx|m?out(?![a-z]))")
+_MAIL: Final = re.compile(r"mail|smtp|outbound|outgoing|relay|(?<![a-z])(?:mta|mx|m?out(?![a-z]))|mta(?![a-z])")
+_MAIL_FIRM: Final = re.compile(r"mail|smtp|^[^.]*mx\.")
 _SERIAL: Final = re.compile(r"(?<!ptr)(?<![0-9])[0-9]{4}|(?=[a-f]*[0-9])[0-9a-f]{8}|[0-9]+[-._][0-9]+[-._][0-9]+")
 
 
@@ -44,9 +45,9 @@ def is_dial_up(name: str | None, client: str) -> bool:
         return True
     if not host or _MAIL.search(host):
         return False
-    if _CUSTOMER.search(host) or _SERIAL.search(host):
+    if _CUSTOMER.search(host):
         return True
-    return "mail" not in organisation and _has_address(host, client)
+    return not _MAIL_FIRM.search(organisation) and bool(_SERIAL.search(host) or _has_address(host, client))
 
 
 def is_access_line(name: str | None) -> bool:
@@ -58,7 +59,7 @@ def is_access_line(name: str | None) -> bool:
 def must_wait_longer(name: str) -> bool:
     """True for an access line, unless its name also has a sign of a server, such as `static` or `mail`."""
     host = _split(name)[0]
-    return is_access_line(name) and not (_RENTED.search(host) or _MAIL.search(host))
+    return is_access_line(name) and not ("static" in host or _RENTED.search(host) or _MAIL.search(host))
 
 
 def is_rented_host(name: str | None) -> bool:
@@ -78,7 +79,7 @@ def _split(name: str | None) -> tuple[str, str]:
     if not _NAME.fullmatch(name):
         return "", ""
     organisation = _suffixes().privatesuffix(name) or ""
-    if not organisation or (organisation == name and name.count(".") > 1):
+    if not organisation or (organisation == name and _is_below_private_suffix(name)):
         return name, organisation  # The list has the domains below which some clouds name their customers' hosts.
     return name.removesuffix(organisation), organisation
 
@@ -98,6 +99,11 @@ def _has_address(host: str, client: str) -> bool:
     return any(f"-{pair}-" in f"-{numbers}-" or f"-{pair}." in host for pair in pairs)
 
 
+def _is_below_private_suffix(name: str) -> bool:
+    """For a registered domain: False below a registry's suffix, such as `co.uk`."""
+    return name.count(".") > 1 and _suffixes(only_icann=True).privatesuffix(name) != name
+
+
 @cache
-def _suffixes() -> PublicSuffixList:
-    return PublicSuffixList()
+def _suffixes(*, only_icann: bool = False) -> PublicSuffixList:
+    return PublicSuffixList(only_icann=only_icann)

@@ -4,8 +4,10 @@
 the mail                             look-up     changes
 ===================================  ==========  ====================================================================
 is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, and the mail is greylisted
+has passed as a correspondent's      SPF         the same
 comes from an unsuspicious name      DNSBL       listed: it is greylisted
-has just been deferred               SPF, DNSBL  pass, not listed: it is exempt, or checked again with its pool
+has just been deferred               SPF, DNSBL  pass, not listed: it is exempt, or checked again with its pool, or
+                                                 as a correspondent's
 ===================================  ==========  ====================================================================
 
 Without an answer nothing changes. A pass does not exempt by default, because spam domains publish SPF records, too.
@@ -35,6 +37,7 @@ from raftcluster.machines.greylist.rules import PASS
 from raftcluster.machines.greylist.settings import Settings
 
 DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
+CORRESPONDENT: Final = "correspondent"
 _PASSED: Final = Verdict(action=PASS, reason=SPF)
 
 
@@ -53,7 +56,7 @@ class DnsChecks:
 
         def on_facts(facts: DnsFacts) -> None:
             if objection(facts):
-                self._decider.submit(request, on_verdict, end)
+                self._decider.submit(request, partial(self._review_correspondent, request, on_verdict, end), end)
             else:
                 on_verdict(self._exempt(exemption.reason), None)
 
@@ -67,6 +70,10 @@ class DnsChecks:
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
         """The question whose answer may shorten the wait, if there is one."""
         return self._question(settings, mail, spf=True, dnsbl=True)
+
+    def question_about_correspondent(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
+        """The question whose answer may show that the sender is forged, if there is one."""
+        return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
         """Wait for the answers as long as a check does."""
@@ -84,6 +91,31 @@ class DnsChecks:
         client = _client_to_ask_about(nameservers, mail.client)
         return None if client is None else DnsQuestion(client, sender, mail.helo or "", zones)
 
+    def _review_correspondent(
+        self,
+        request: CheckRequest,
+        on_final: OnVerdict,
+        end: float,
+        verdict: Verdict | None,
+        error: RaftclusterError | None,
+    ) -> None:
+        """Greylist a mail that has passed as a correspondent's, if SPF objects. Any other answer of the decider is final."""
+        is_open = verdict is not None and verdict.reason == CORRESPONDENT
+        question = self.question_about_correspondent(request.current.settings, request.mail) if is_open else None
+
+        def on_facts(facts: DnsFacts) -> None:
+            if objection(facts):
+                repetition = request.repeated(request.mail)
+                repetition.require_wait()
+                self._decider.submit(repetition, on_final, end)
+            else:
+                on_final(verdict, None)
+
+        if question is None:
+            on_final(verdict, error)
+        else:
+            self.lookups.ask(question, seconds_until(end) * DNS_SHARE, on_facts)
+
     def _review(
         self,
         request: CheckRequest,
@@ -92,12 +124,12 @@ class DnsChecks:
         deferral: Verdict | None,
         error: RaftclusterError | None,
     ) -> None:
-        """Find the final verdict of a deferred mail. Any other answer of the decider is final."""
+        """Find the final verdict after the decider's."""
         mail, settings = request.mail, request.current.settings
         is_open = deferral is not None and deferral.seconds_left and deferral.reason in ("new", "early")
         question = self.question_after_deferral(settings, mail) if is_open else None
         if deferral is None or question is None:
-            on_final(deferral, error)
+            self._review_correspondent(request, on_final, end, deferral, error)
             return
         began = time.monotonic()
         has_pools = request.current.has_aliases and settings.pools
@@ -113,6 +145,8 @@ class DnsChecks:
                     on_final(self._exempt(SPF), None)
             elif has_pools and (pool := spf_pool(mail, facts)):
                 repeat(pool, on_verdict, end)
+            elif request.may_be_allowed and request.current.has_aliases and may_be_correspondent(settings, mail, facts):
+                self._decider.submit(request.repeated(mail, is_authentic=True), on_verdict, end)
             else:
                 on_final(deferral, None)
 
@@ -147,6 +181,14 @@ def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
     if settings.exempt_providers and any(map(is_provider_record, facts.spf.domains)):
         return True
     return settings.spf == "exempt" and bool(spf_pool(mail, facts))
+
+
+def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
+    """True if SPF vouches for a client whose name has kept it from passing as a correspondent. A bot's own record gains it nothing here."""
+    is_vouched = facts.spf.result == "pass" and not facts.listed_by
+    return (
+        is_vouched and settings.correspondents and bool(mail.client_name and suspicion(mail.client_name, mail.client))
+    )
 
 
 def spf_pool(mail: Mail, facts: DnsFacts) -> str:

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import unicodedata
 from contextlib import suppress
+from functools import lru_cache
 from typing import Final
 
-_LABEL_CHARACTERS: Final = 63  # No domain has a longer label, and Punycode takes quadratic time.
+_LABEL_CHARACTERS: Final = 63
+_FOREIGN_CHARACTERS: Final = 63  # in all labels together: Punycode takes quadratic time
 _DOMAIN_CHARACTERS: Final = 255
 
 
@@ -18,11 +20,21 @@ def to_ascii_domain(domain: str) -> str:
     """The domain as the DNS has it, in lower case. Text that can be no domain stays as it is, but for its case."""
     if domain.isascii() or len(domain) > _DOMAIN_CHARACTERS:
         return domain.lower()
-    lower = "".join(map(str.lower, unicodedata.normalize("NFKC", domain)))  # One by one, so that no sigma is final.
-    labels = unicodedata.normalize("NFC", lower).replace("\N{IDEOGRAPHIC FULL STOP}", ".").split(".")
+    return _encoded(domain)
+
+
+@lru_cache(maxsize=256)  # One check asks several times.
+def _encoded(domain: str) -> str:
+    compatible = unicodedata.normalize("NFKC", domain)  # One character may become 18.
+    if len(compatible) > _DOMAIN_CHARACTERS:
+        return domain.lower()
+    lower = "".join(map(str.lower, compatible))  # One by one, so that no sigma is final.
+    normal = unicodedata.normalize("NFC", lower).replace("\N{IDEOGRAPHIC FULL STOP}", ".")
+    if len(normal) - len(normal.encode("ascii", "ignore")) > _FOREIGN_CHARACTERS:
+        return domain.lower()
     return ".".join(
         label if label.isascii() or len(label) > _LABEL_CHARACTERS else f"xn--{label.encode('punycode').decode()}"
-        for label in labels
+        for label in normal.split(".")
     )
 
 

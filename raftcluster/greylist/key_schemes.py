@@ -26,6 +26,7 @@ from raftcluster.machines.greylist.rules import (
 SQLGREY_NONE: Final = b"-undef-"  # for the parts that a sender lacks
 _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
 _PART_BYTES: Final = 256  # of addresses that patterns look at: SMTP allows no more, and the cost is bounded
+_PATTERN_PARTS: Final = 100  # of a recipient that becomes a pattern, a word counting as 4 more bytes: compiling is slow
 _NUMBER: Final = re.compile(rb"\b\d+\b")
 _TAG: Final = re.compile(rb"[0-9a-z]{10}")
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]+")
@@ -131,10 +132,10 @@ def _sqlgrey_local(local: bytes, recipient: bytes) -> bytes:
             local = b"=".join((b"srs1=#", *forwarder, b"#=#", domain, user))
     local = local.partition(b"+")[0]
     names, labels = (re.findall(rb"[^.*-]+", part) for part in recipient.partition(b"@")[::2])
-    if names and names[0] in local:
+    if names and names[0] in local and len(recipient) + 4 * len(names + labels) <= _PATTERN_PARTS:
         user, domain = (rb"[.*-]++".join(map(re.escape, words)) for words in (names, labels))
         forms = b"|".join((user + rb"[.*=?~]++" + domain, domain + rb"[.*=?~]++" + user, user))
-        local = re.sub(rb"(?<=[.*=-])(?:%s)|(?:%s)(?=[.*=-])" % (forms, forms), b"RCPT", local, count=1)
+        local = re.sub(rb"(?:(?<=[.*=-])()|)(?:%s)(?(1)|(?=[.*=-]))" % forms, b"RCPT", local, count=1)
     if bounce := re.search(rb"(?:bo(?:unce)?|notice-re(?:turn|ply))[-._](?=[-._0-9a-z]+$)", local):
         local = local[: bounce.end()] + b"#"
     head, *words = re.split(rb"([-./=_])", local)

@@ -130,8 +130,8 @@ cdef class Request:
         cdef bint may_pass = self.sender and (pool or not name), has_spellings = self.forms[4]
         cdef bytes sender = self.sender, service = self.sender
         if not self.simple:
-            if not is_ascii(self.mail[2]) or memchr(data_of(sender), c'=', len(sender)):
-                sender = terms.scope["plain_address"](sender)
+            if not is_ascii(self.mail[2]) or "=" in <str>self.mail[2]:
+                sender = terms.scope["plain_sender"](self.mail[2], sender)
             service = terms.scope["service_of"](sender) if may_pass else sender
             has_spellings = has_spellings or sender != self.sender or sender.count(b"xn--")
         cdef bytes client = pool.encode() if pool and terms.pools else self.network

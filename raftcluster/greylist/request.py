@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 
-from raftcluster.greylist.addresses import plain_address, recipient_forms, service_of, simple_sender
+from raftcluster.greylist.addresses import plain_sender, recipient_forms, service_of, simple_sender
 from raftcluster.greylist.client_names import must_wait_longer, pool_of
 from raftcluster.greylist.lookups.facts import ConditionalExemption
 from raftcluster.machines.greylist.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
@@ -39,6 +39,8 @@ class CheckRequest:
     """As a record has it."""
     is_access_line = False
     """The command has the flag `ACCESS_LINE`. Set with the aliases."""
+    is_authentic = False
+    """SPF has passed, so the mail may be a correspondent's whatever the client's name. Set only in a repetition."""
     exemption: ConditionalExemption | None = None
     """Set if the request is submitted only when DNS objects to its exemption."""
 
@@ -91,7 +93,7 @@ class CheckRequest:
             flags |= ACCESS_LINE
         if aliases or self.is_access_line:
             flags, rest = (
-                flags | ALIASED | (REPEATED if self.mail.pool else 0),
+                flags | ALIASED | (REPEATED if self.mail.pool or self.is_authentic else 0),
                 rest + aliases + len(aliases).to_bytes(),
             )
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
@@ -132,10 +134,10 @@ class CheckRequest:
         sender = service = self.sender
         _, recipient, domain, mailbox, has_spellings = self._forms
         if not self._simple:
-            sender = plain_address(sender)
+            sender = plain_sender(mail.sender, sender)
             service = service_of(sender) if may_pass else sender
             has_spellings = has_spellings or sender != self.sender or sender.count(b"xn--") > 0
-        if not (may_pass or pool or mail.pool or has_spellings):
+        if not (may_pass or pool or mail.pool or has_spellings or self.is_authentic):
             return aliases
         clients = [pool.encode() if pool and settings.pools else self.network]
         if mail.pool:
@@ -150,7 +152,7 @@ class CheckRequest:
                 aliases += ATTEMPT + key_of(b"\n".join((ATTEMPT, client, sender, recipient)))
             if may_pass and settings.known_senders != "none":
                 aliases += SENDER + key_of(b"\n".join((SENDER, client, service, domain)))
-        if may_pass and settings.correspondents:
+        if (may_pass or self.is_authentic) and settings.correspondents:
             aliases += CORRESPONDENT + key_of(pack_triplet(ANY_NETWORK, sender, mailbox))
         return aliases
 
@@ -158,10 +160,10 @@ class CheckRequest:
         formers = (each for each in self._networks() if each != self.network)
         return b"".join(FORMER + key_of(pack_triplet(each, self.sender, self.recipient)) for each in formers)
 
-    def repeated(self, mail: Mail) -> CheckRequest:
-        """The request that follows this deferred one, now that the mail's pool is known."""
+    def repeated(self, mail: Mail, *, is_authentic: bool = False) -> CheckRequest:
+        """The request that follows this one, now that DNS has answered."""
         repetition = copy(self)
-        repetition.mail = mail
+        repetition.mail, repetition.is_authentic = mail, is_authentic
         repetition.next_operation()
         repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
         repetition.renew(self.current)

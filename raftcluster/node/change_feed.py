@@ -17,6 +17,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.greylist.lookups.blocklists import without_keys
 from raftcluster.host import Host
 from raftcluster.machines import trail
 from raftcluster.machines.config.machine import read_changes, read_revision
@@ -137,7 +138,10 @@ class ChangeFeed:
         rows = self._host.query("greylist", lambda tables, _: read_settings_history(tables, PAGE))
         for revision, settings, author, reason, time, node in reversed(rows):
             if revision > since:
-                set_to = [f"{name} {value}" for name, value in settings.items()]
+                set_to = [
+                    f"{name} {without_keys(str(value)) if name == 'dnsbl' else value}"
+                    for name, value in settings.items()
+                ]
                 yield (
                     "greylist-configured",
                     {"revision": revision, "settings": set_to, **_author_fields(author, reason, node, time)},

@@ -648,6 +648,8 @@ class Node:
             self._machines.watch.troubles,
         ):
             alarms |= troubles()
+        if not self.is_arbiter:
+            alarms |= self.greylist.troubles()
         return alarms if self._firewall is None else alarms | self._firewall.troubles()
 
     astatus, atransfer, await_ready, aclose = twin(status), twin(transfer), twin(wait_ready), twin(close)

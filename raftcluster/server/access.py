@@ -10,7 +10,10 @@ from __future__ import annotations
 import os
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from raftcluster.greylist.lookups.blocklists import without_keys
+from raftcluster.machines.greylist.settings import Settings
 
 CONTROL: Final = "control.sock"
 
@@ -35,6 +38,20 @@ RIGHTS: Final = {"change": (*_READ, *_CHANGE), "read": (*_READ,)}
 def is_allowed(right: str, call: str) -> bool:
     """True if a group with this right may make the call."""
     return any(fnmatchcase(call, pattern) for pattern in RIGHTS[right])
+
+
+def without_secrets(result: Any) -> Any:
+    """Greylist settings, or their history, as the read group sees them: without the access keys in `dnsbl`."""
+    match result:
+        case Settings():
+            return without_secrets(result.values())
+        case list():
+            return [without_secrets(each) for each in result]
+        case {"changes": changes}:
+            return {**result, "changes": without_secrets(changes)}
+        case {"dnsbl": str(zones)}:
+            return {**result, "dnsbl": without_keys(zones)}
+    return result
 
 
 def group_socket(directory: Path, right: str) -> Path:

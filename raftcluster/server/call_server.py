@@ -395,7 +395,10 @@ class GroupServer(ControlServer):
             raise self._denial(message)
         if isinstance(message.arguments, dict):
             message.arguments.pop("author", None)
-        return super()._bind(message, connection)
+        work = super()._bind(message, connection)
+        if self._right == "read" and message.method.startswith("greylist.settings"):
+            return lambda: access.without_secrets(work())
+        return work
 
     def _check(self, connection: ClientConnection, message: CallRequest) -> None:
         raise self._denial(message)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
 from tests.e2e.postfix import SystemLog
+from tests.support.name_server import NameServer
 
 collect_ignore = ["test_rollout.py", "test_removal.py", "test_kerberos.py", "test_unit.py"]  # minutes: ./run setups
 collect_ignore += ["test_distributions.py", "test_package.py"]  # ./run distros, ./run deb --check
@@ -29,6 +31,20 @@ def hosts() -> Iterator[Hosts]:
     """Three hosts, taken down whatever happens."""
     with Hosts(3) as three:
         yield three
+
+
+@pytest.fixture
+def names(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
+    """The name server of the first host: `ip netns` gives the mail server its resolv.conf."""
+    with hosts.inside(1):
+        server = NameServer(port=53)
+    monkeypatch.setenv("RAFTCLUSTER_NAMESERVERS", server.address)
+    folder = Path("/etc/netns", hosts.namespace(1))
+    folder.mkdir(parents=True)
+    (folder / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    with server:
+        yield server
+    shutil.rmtree(folder)
 
 
 @pytest.fixture(scope="session")

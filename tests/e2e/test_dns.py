@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import re
-import shutil
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-
-import pytest
 
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
@@ -20,23 +16,14 @@ from tests.support.name_server import NameServer
 BOX = f"box@{DOMAIN}"
 
 
-@pytest.fixture
-def names(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
-    """The name server of the first host: `ip netns` gives Postfix its resolv.conf."""
-    with hosts.inside(1):
-        server = NameServer(port=53)
-    monkeypatch.setenv("RAFTCLUSTER_NAMESERVERS", server.address)
-    folder = Path("/etc/netns", hosts.namespace(1))
-    folder.mkdir(parents=True)
-    (folder / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    with server:
-        yield server
-    shutil.rmtree(folder)
-
-
 def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, tmp_path: Path) -> None:
     (dnswl,) = re.findall("`(permit_dnswl_client [^`]*)`", (checkout.ROOT / "docs/greylisting.md").read_text())
-    for host, answer in (1, "127.0.5.2"), (2, "127.0.5.0"), (3, "127.0.0.255"):  # trusted, not trusted, query refused
+    for host, answer in (
+        (1, "127.0.5.2"),
+        (2, "127.0.5.0"),
+        (3, "127.0.0.255"),
+        (4, "127.0.10.3"),
+    ):  # the last two refuse
         names.add(f"{host}.0.18.198.list.dnswl.org", "A", answer)
     names.spf("pool.test", "ip4:192.0.2.7 ip4:198.51.100.7 -all")
     names.spf("partner.test", "ip4:192.0.2.7 -all")
@@ -62,7 +49,7 @@ def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, t
         node.said("greylist", "lists", "add", "allow", "sender-domain", "partner.test")
         postfix.wait()
 
-        assert [answer(f"198.18.0.{host}", "a@far.test") for host in (1, 2, 3)] == [250, 450, 450]
+        assert [answer(f"198.18.0.{host}", "a@far.test") for host in (1, 2, 3, 4)] == [250, 450, 450, 450]
 
         eventually(lambda: answer("198.19.0.7", "a@customer.test") == 250, 60, "the provider's host is exempt")
         assert answer("203.0.113.7", "a@customer.test") == 450

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
+import time
 import tomllib
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
+from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
-import dns.asyncresolver
-import dns.nameserver
+import dns.rcode
 import pytest
 import spftrace.evaluator
 
@@ -20,6 +22,7 @@ from raftcluster import limits
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.greylist import exemptions
 from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.lookups import nameservers as system
 from raftcluster.greylist.lookups.nameservers import VARIABLE, Nameservers
 from raftcluster.greylist.lookups.resolver import CachingResolver
 from raftcluster.machines.greylist.lists.machine import ListsMachine
@@ -43,6 +46,7 @@ Ask = Callable[..., str]
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     for name in ("DNS_WAIT_SECONDS", "DNS_QUERY_SECONDS", "SPF_SECONDS"):
         monkeypatch.setattr(limits, name, 60.0)  # A busy machine is no silent server.
+    monkeypatch.setattr(limits, "DNS_PROBE_SECONDS", 0.01)
     with NameServer() as server:
         yield server
 
@@ -315,6 +319,73 @@ def test_an_allowed_sender_domain_lets_no_forgery_in(
     assert ask(recipient="sales@example.org") == ask(sender="a@no-record.shop.example") == "allowed"
 
 
+@pytest.mark.parametrize("mode", MODES[:3], ids=str)
+def test_a_forged_correspondent_waits(
+    server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
+) -> None:
+    greylist.configure(mode)
+    server.spf("shop.example", "ip4:198.51.100.0/24 -all")
+    greylist.correspondents.add([(MAIL["recipient"], MAIL["sender"]), (MAIL["recipient"], "a@plain.example")])
+    assert ask(client="198.51.100.1", client_name="mx.shop.example") == ask(sender="a@plain.example") == "correspondent"
+    assert ask(instance="1") == "new"
+    assert "may be forged" in greylist.explain(**MAIL)["text"]
+    greylist.lists.add("allow", "sender-domain", "shop.example")
+    host.now += DELAY - 1
+    assert ask(instance="2") == "early"
+    host.now += 1
+    assert ask(instance="3") == "waited"
+
+
+@pytest.mark.parametrize("mode", [*MODES[:2], {"pools": False}], ids=str)
+@pytest.mark.parametrize("terms", ["ip4:192.0.2.0/24 -all", "exists:%{i}.spf.shop.example -all"])
+@pytest.mark.parametrize("name", ["vaadcmhout01.cable.isp.example", "unknown"])
+def test_a_correspondent_whose_spf_passes_does_not_wait_whatever_its_name(
+    server: NameServer, greylist: Greylist, mode: dict[str, bool], terms: str, name: str
+) -> None:
+    greylist.configure(mode)
+    server.spf("shop.example", terms)
+    server.add("192.0.2.7.spf.shop.example", "A", "127.0.0.2")
+    greylist.correspondents.add([(MAIL["recipient"], MAIL["sender"])])
+    assert reason(greylist, client_name=name, instance="1") == "correspondent"
+    assert reason(greylist, client_name=name, sender="stranger@shop.example") == "new"
+    assert reason(greylist, client_name=name, client="203.0.113.1") == "new"
+
+
+def test_hosts_without_ipv6_do_not_spoil_a_record(server: NameServer, greylist: Greylist) -> None:
+    server.spf("shop.example", "mx ip6:2001:db8::/48 -all")
+    server.add("shop.example", "MX", *(f"10 mx{number}.shop.example." for number in range(10)))
+    results = [greylist.explain(**MAIL | {"client": each})["spf"] for each in ("2001:db8::1", "2001:db9::1")]
+    assert results == ["pass", "fail"]
+
+
+def test_the_explanation_of_a_failure_is_not_fetched(server: NameServer, greylist: Greylist) -> None:
+    server.spf("shop.example", "redirect=inner.example")
+    server.spf("inner.example", "-all exp=why.example")
+    assert greylist.explain(**MAIL)["spf"] == "fail"
+    assert server.asked == ["shop.example", "inner.example"]
+
+
+def test_the_largest_records_in_use_are_within_the_limits(server: NameServer, greylist: Greylist) -> None:
+    server.spf("shop.example", " ".join(f"include:_netblocks{each}.provider.example" for each in range(9)) + " mx -all")
+    for each in range(9):
+        server.spf(
+            f"_netblocks{each}.provider.example", " ".join(f"ip4:10.{each}.{n}.0/24" for n in range(60)) + " ~all"
+        )
+    others = (f"verification={number:060}" for number in range(200))  # too large for UDP
+    server.add("big.example", "TXT", '"v=spf1 ip4:192.0.2.7 -all"', *others)
+    server.add("shop.example", "MX", *(f"10 mx{number}.shop.example." for number in range(10)))
+    assert [greylist.explain(**MAIL | {"sender": f"a@{each}.example"})["spf"] for each in ("shop", "big")] == [
+        "fail",
+        "pass",
+    ]
+
+
+def test_a_forger_gains_nothing_by_its_own_names(server: NameServer, greylist: Greylist) -> None:
+    server.spf("shop.example", "ptr -all")
+    server.add("7.2.0.192.in-addr.arpa", "PTR", *(f"{number}.shop.example." for number in range(50)))
+    assert greylist.explain(**MAIL)["spf"] == "fail"
+
+
 LONG = "a." * 995 + "a"
 
 
@@ -354,7 +425,7 @@ def test_macros_expand_to_a_bounded_length(
     server.spf("most.example", f"a:{macro * limits.SPF_MACROS} -all")
     for domain in ("many", "text", "most"):
         assert greylist.check(**MAIL | {"sender": f"{name}@{domain}.example"}, helo=name, deadline=60).reason == "new"
-    assert len(lengths) == 2, "the name of the explanation, and the term within the limit"
+    assert len(lengths) == 1, "only the term within the limit"
     assert max(lengths) <= limits.SPF_MACROS * limits.NAME_BYTES
 
 
@@ -374,6 +445,42 @@ def test_only_suspicious_clients_wait(server: NameServer, host: LocalHost, greyl
     assert "b.example lists the client" in greylist.explain(**MAIL | {"client": "192.0.2.9"})["text"]
     host.now += DELAY
     assert ask(client="192.0.2.9") == "waited"
+
+
+KEY = "k3y" * 8
+
+
+@pytest.mark.parametrize(
+    ("entries", "words"),
+    [
+        ({"2.0.0.127": "127.255.255.254", "7.2.0.192": "127.255.255.254"}, "refuses .* 127.255.255.254"),
+        ({"2.0.0.127": "127.0.0.2", "7.2.0.192": "127.0.0.255"}, "refuses .* 127.0.0.255"),
+        ({}, "lacks the test entry"),
+        ({"2.0.0.127": "203.0.113.1"}, "lacks the test entry"),
+        ({"2.0.0.127": "127.0.0.2", "1.0.0.127": "127.0.0.2"}, "lists every address"),
+        (None, "does not answer"),
+    ],
+)
+def test_a_block_list_that_does_not_work_is_an_alarm_until_it_does(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, entries: dict[str, str] | None, words: str
+) -> None:
+    zone = f"{KEY}.bl.example"
+    server.add("2.0.0.127.good.example", "A", "127.0.0.2")
+    for entry, answer in (entries or {}).items():
+        server.add(f"{entry}.{zone}", "A", answer)
+    if entries is None:
+        server.codes[zone] = dns.rcode.SERVFAIL
+    greylist.configure({"clients": "suspicious", "dnsbl": f"good.example, {zone}"})
+    assert reason(greylist) == "unsuspicious"
+    text = eventually(lambda: greylist.troubles().get("dnsbl"))
+    assert re.match(rf"the block list \*\*\*.bl.example {words}", text) and "good" not in text
+    assert text in greylist.explain(**MAIL)["text"]
+    server.codes.clear()
+    for entry, answer in ("2.0.0.127", "127.0.0.2"), ("1.0.0.127", "127.0.0.1"):
+        server.add(f"{entry}.{zone}", "A", answer)
+    later = time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: later() + limits.DNSBL_TEST_SECONDS)
+    eventually(lambda: not greylist.troubles())
 
 
 @pytest.mark.parametrize("zones", ["zen", "a.example*2", "a.example=127.0.0.2", 5, "a.example " * 9])
@@ -400,6 +507,15 @@ def test_mail_that_passes_anyway_asks_nothing(server: NameServer, host: LocalHos
     assert len(server.asked) == 2
 
 
+@pytest.mark.parametrize(("ttl", "questions"), [(0, 2), (3600, 1)])
+def test_an_absence_is_kept_no_longer_than_its_zone_says(
+    server: NameServer, greylist: Greylist, ttl: int, questions: int
+) -> None:
+    server.absent_ttl = ttl
+    assert reason(greylist) == "new"
+    assert server.asked == ["shop.example"] * questions
+
+
 def test_the_cache_saves_questions_and_is_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DNS_CACHE_BYTES", 1_000)
     nameservers = Nameservers.of(server.address)
@@ -414,21 +530,33 @@ def test_the_cache_saves_questions_and_is_bounded(server: NameServer, monkeypatc
     assert server.asked == list("abcb")
 
 
-def test_a_silent_server_changes_no_verdict_and_is_soon_not_waited_for(
-    server: NameServer, greylist: Greylist, caplog: pytest.LogCaptureFixture
+def test_a_silent_server_changes_no_verdict_is_an_alarm_and_is_soon_not_waited_for(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     greylist.configure({"clients": "suspicious", "dnsbl": "a.example"})
     greylist.lists.add("allow", "sender-domain", "partner.example")
     server.add("7.2.0.192.a.example", "A", "127.0.0.2")
     server.awake.clear()
+    monkeypatch.setattr(limits, "DNS_WAIT_SECONDS", 0.02)
     mails = [MAIL, MAIL | {"sender": "a@partner.example"}, MAIL | {"client_name": "unknown"}]
-    assert [greylist.check(**mail, deadline=0.05).reason for mail in mails] == ["unsuspicious", "allowed", "new"]
-    eventually(lambda: "do not answer" in caplog.text)
+    assert [greylist.check(**mail).reason for mail in mails] == ["unsuspicious", "allowed", "new"]
+    assert server.address.replace(":", " port ") in eventually(lambda: greylist.troubles().get("dns"))
+    monkeypatch.setattr(limits, "DNS_WAIT_SECONDS", 60.0)
     verdicts: SimpleQueue[Any] = SimpleQueue()
     greylist.submit(lambda verdict, _: verdicts.put(verdict), **MAIL, deadline=120)
     assert verdicts.get(timeout=30).reason == "unsuspicious"
     server.awake.set()
-    eventually(lambda: greylist.check(**MAIL).action == "defer")
+    eventually(lambda: greylist.check(**MAIL).action == "defer" and "dns" not in greylist.troubles())
+
+
+def test_slow_domains_of_its_own_gain_a_forger_nothing(server: NameServer, greylist: Greylist) -> None:
+    server.spf("shop.example", "-all")
+    server.codes["slow.example"] = None
+    greylist.lists.add("allow", "sender-domain", "shop.example")
+    for number in range(limits.DNS_LOOKUPS):
+        greylist.submit(lambda *_: None, **MAIL | {"sender": f"a@{number}.slow.example"}, deadline=0.01)
+    eventually(lambda: any(each.startswith("_probe") for each in server.asked))
+    assert reason(greylist) == "new"
 
 
 def test_closing_answers_the_checks_that_wait(server: NameServer, greylist: Greylist) -> None:
@@ -446,13 +574,81 @@ def test_closing_answers_the_checks_that_wait(server: NameServer, greylist: Grey
 # --- name servers
 
 
-def test_the_system_resolver_is_not_asked_about_reserved_names_and_clients(
-    server: NameServer, host: LocalHost, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def read_resolv_conf(resolver: dns.asyncresolver.Resolver, _: str) -> None:
-        resolver.nameservers = [dns.nameserver.Do53Nameserver("127.0.0.1", int(server.address.partition(":")[2]))]
+@pytest.fixture
+def resolv_conf(server: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The system's file, which names `server`."""
+    path = tmp_path / "resolv.conf"
+    path.write_text("# nameserver 127.0.0.9\nnameserver what\nnameserver 127.0.0.1 # local\n")
+    monkeypatch.setattr(system, "RESOLV_CONF", str(path))
+    monkeypatch.setattr(system, "DNS_PORT", int(server.address.partition(":")[2]))
+    return path
 
-    monkeypatch.setattr(dns.asyncresolver.Resolver, "read_resolv_conf", read_resolv_conf)
+
+@pytest.mark.parametrize("fault", ["mute", "closed", "refusing"])
+def test_a_dead_first_server_is_passed_over_and_logged(
+    server: NameServer, host: LocalHost, fault: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as stack:
+        with ExitStack() as running:
+            first = running.enter_context(NameServer())
+            first.codes[""] = dns.rcode.REFUSED if fault == "refusing" else None
+            if fault != "closed":
+                stack.enter_context(running.pop_all())
+        nameservers = Nameservers.of([first.address, server.address])
+        greylist = stack.enter_context(closing(Greylist(host, nameservers=nameservers)))
+        for domain in ("a.example", "b.example", "c.example"):
+            server.spf(domain, "-all")
+            greylist.lists.add("allow", "sender-domain", domain)
+            assert greylist.check(**MAIL | {"sender": f"a@{domain}"}, deadline=60).reason == "new"
+            monkeypatch.setattr(limits, "DNS_NEXT_SERVER_SECONDS", 60.0)
+        assert not {"b.example", "c.example"} & set(first.asked)
+        if fault != "mute":  # Its probes take a check's wait, which is a minute here.
+            eventually(lambda: first.address.replace(":", " port ") in caplog.text)
+        assert greylist.troubles() == {}
+
+
+@pytest.mark.parametrize("code", [dns.rcode.SERVFAIL, None])
+def test_broken_domains_are_no_alarm(server: NameServer, greylist: Greylist, code: dns.rcode.Rcode | None) -> None:
+    def probes() -> int:
+        assert greylist.check(**MAIL | {"sender": f"a@{len(server.asked)}.broken.example"}, deadline=0.02).reason
+        assert greylist.troubles() == {}
+        return sum(each.startswith("_probe") for each in server.asked)
+
+    server.codes["broken.example"] = code
+    eventually(lambda: probes() > limits.DNS_PROBES)
+
+
+def test_a_resolver_that_fails_for_every_name_is_an_alarm(server: NameServer, greylist: Greylist) -> None:
+    server.codes[""] = dns.rcode.SERVFAIL
+    assert reason(greylist) == "new"
+    eventually(lambda: "dns" in greylist.troubles())
+    assert "without SPF" in greylist.explain(**MAIL)["text"]
+    greylist.configure({"spf": "off"})
+    assert greylist.troubles() == {}
+
+
+@pytest.mark.parametrize("changes", [{"dnsbl": "a.example"}, {"spf": "exempt"}])
+def test_settings_that_need_a_name_server_are_an_alarm_without_one(host: LocalHost, changes: dict[str, str]) -> None:
+    greylist = Greylist(host)
+    assert greylist.troubles() == {}
+    greylist.configure(changes)
+    assert next(iter(changes)) in greylist.troubles()["dns"]
+
+
+def test_a_change_of_resolv_conf_is_followed(server: NameServer, host: LocalHost, resolv_conf: Path) -> None:
+    text = resolv_conf.read_text()
+    resolv_conf.write_text("")
+    server.spf("two.shop.com", "-all")
+    with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+        assert greylist.explain("1.2.3.4", "a@one.shop.com", "b@example.org")["spf"] == "temperror"
+        assert "names no name server" in eventually(lambda: greylist.troubles().get("dns"))
+        resolv_conf.write_text(text)
+        eventually(lambda: not greylist.troubles())
+        assert greylist.explain("1.2.3.4", "a@two.shop.com", "b@example.org")["spf"] == "fail"
+
+
+@pytest.mark.usefixtures("resolv_conf")
+def test_the_system_resolver_is_not_asked_about_reserved_names_and_clients(server: NameServer, host: LocalHost) -> None:
     server.spf("gmx.com", "include:example.org -all")
     with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         for client in ("192.0.2.7", "10.0.0.1", "127.0.0.1", "::1", "2001:db8::1", "::ffff:10.0.0.1", "100.64.0.1"):

@@ -9,7 +9,7 @@ import pytest
 
 from raftcluster.greylist import postfix_log
 from raftcluster.greylist.addresses import mailbox_of, plain_address, service_of, simple_sender
-from raftcluster.greylist.client_names import is_dial_up, pool_of
+from raftcluster.greylist.client_names import is_dial_up, must_wait_longer, pool_of
 from raftcluster.greylist.postfix_log import read_outgoing
 from raftcluster.machines.greylist.rules import normal_sender
 
@@ -18,12 +18,13 @@ CLIENT = "198.51.100.31"
 POOLS = """mail-wr1-f31.|google.com mail-db8eur05on2031.outbound.protection.|outlook.com a100-31.smtp-out.|amazonses.com
 o1.ptr1234.|shop.example o19851100x31.outbound-mail.|sendgrid.net m100-31.|mailgun.net 198-51-100-31.mail-mail.|facebook.com
 sonic301-21.consmr.mail.ne1.|yahoo.com mta-51-100-31.|sparkpostmail.com mout.|gmx.net hermes.|firm.co.uk |firm.co.uk
-out3.pool.|bigmail.example mx0a-001b2d01.|pphosted.com""".split()
+out3.pool.|bigmail.example mx0a-001b2d01.|pphosted.com resqmta-a2p-658918.sys.|comcast.net esa1.hc3370-68.|iphmx.com
+|dynamics.co.uk |cable.com.au""".split()
 DIAL_UP = """pc633641f.dip0.t-ipconnect.de c-198-51-100-31.hsd1.ca.comcast.net ec2-198-51-100-31.compute-1.amazonaws.com
 ec2-198-51-100-31.eu-west-1.compute.amazonaws.com 31.100.51.198.bc.googleusercontent.com static.31.100.51.198.clients.your-server.de
 vps-1a2b3c4d.vps.ovh.net vmi123456.contaboserver.net li123-45.members.linode.com srv123456.hstgr.cloud host31-100.isp.example
 softbank198051100031.bbtec.net c633641f.virtua.com.br ip31.ip-198-51-100.eu mail.dyn.isp.example node-1a2.pool-198-51.dynamic.isp.example
-198-51-100-31.outremer.isp.example 198x51x100x31.isp.example c10031.town.isp.example""".split()
+198-51-100-31.outremer.isp.example 198x51x100x31.isp.example c10031.town.isp.example host123456.isp.com.mx""".split()
 LOG = """\
 postfix/pickup[1]: A1: uid=33 from=<www-data>
 postfix/submission/smtpd[2]: B2: client=pc[192.0.2.7], sasl_method=PLAIN, sasl_username=bert
@@ -50,6 +51,11 @@ def test_generated_names_are_no_pool() -> None:
     assert [name for name in DIAL_UP if pool_of(name, CLIENT) or not is_dial_up(name, CLIENT)] == []
     assert is_dial_up("c27.town.isp.example", "192.0.2.7")
     assert not any(pool_of(name, CLIENT) for name in (None, "", "unknown", "co.uk", "a..b", CLIENT, "\udc80.example"))
+
+
+def test_a_fixed_line_or_a_firm_does_not_wait_longer() -> None:
+    assert not any(map(must_wait_longer, ["ipagstaticip-1a2b.sdsl.isp.example", "dynamics.co.uk", "cable.com.au"]))
+    assert must_wait_longer("ipag-1a2b.sdsl.isp.example")
 
 
 @pytest.mark.parametrize(

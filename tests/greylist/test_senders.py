@@ -254,6 +254,7 @@ def test_a_new_identifier_is_no_retry_but_passes_once_the_service_is_known(site:
 @pytest.mark.parametrize(
     ("part", "one", "other"),
     [
+        ("sender", "prvs=Bert=0812cafe34@example.net", "prvs=bert=0813123456@example.net"),
         (
             "sender",
             "SRS0=abcd=AB=a.org=prvs=1234abcdef=u@fwd.example",

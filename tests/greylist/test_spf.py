@@ -58,5 +58,9 @@ def test_postfix_gets_the_benefit_of_spf_and_of_renewed_ranges(tmp_path: Path) -
             assert "DEFER" in ask(node, "192.0.2.7", "a@one.example")
             assert json.loads(greylist("exemptions", "renew", "--json"))["added"] == 1
             eventually(lambda: "DUNNO" in ask(node, "192.0.2.7", f"a@{uuid4()}.example"))
+
+            greylist("settings", "dnsbl=missing.example")
+            health = ["-C", str(node.directory), "health"]
+            eventually(lambda: "missing.example lacks the test entry" in CliRunner().invoke(main, health).stdout)
         finally:
             node.stop()

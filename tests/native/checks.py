@@ -39,11 +39,13 @@ ODD = {
     "sender": [
         "<>",
         "prvs=0123456789=anna@example.com",
+        "PRVS=anna=0812cafe34@example.com",
         "a\n@b",
         "\udcff@b",
         "\ud800",
         "𝕒" * 255,
         "a" * 7000,
+        "a@" + "\ufdfa\ufdfa\ufdfa." * 62,
         b"a@b.c",
         None,
     ],

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftcluster import limits
 from raftcluster.errors import FrameError
-from raftcluster.server.policy.protocol import REQUEST_BYTES, Parser, response
+from raftcluster.server.policy.protocol import REQUEST_BYTES, Parser, response, to_mail
 
 POSTFIX = b"""request=smtpd_access_policy
 protocol_state=RCPT
@@ -157,3 +157,10 @@ def test_a_response_is_one_line_and_an_empty_one() -> None:
 def test_a_response_that_would_break_the_protocol_is_refused(action: str) -> None:
     with pytest.raises(ValueError):
         response(action)
+
+
+@pytest.mark.parametrize(("given_name", "name"), [({"client_name": ""}, "unknown"), ({}, "")])
+def test_an_empty_client_name_means_none_and_a_missing_one_nothing(given_name: dict[str, str], name: str) -> None:
+    request = {"request": "smtpd_access_policy", "protocol_state": "RCPT", "client_address": "::1", "recipient": "a@b"}
+    mail = to_mail(request | given_name)
+    assert mail is not None and mail.client_name == name

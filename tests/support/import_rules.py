@@ -73,7 +73,7 @@ IMPORTERS = "raftcluster.greylist.predecessors."
 
 OWNERS = {
     "click": "raftcluster.cli.",
-    "dns": "raftcluster.hosts.discovery.dns_records raftcluster.greylist.lookups.resolver",
+    "dns": "raftcluster.hosts.discovery.dns_records",
     "cryptography": "raftcluster.transport.certificates",
     "lmdb": "raftcluster.storage.environment",
     "msgpack": "raftcluster.codec",
@@ -85,7 +85,8 @@ OWNERS = {
     "rich": "raftcluster.cli.",
     "socket": "raftcluster.transport.sockets raftcluster.records.events.system_log"
     " raftcluster.server.policy.batch_io raftcluster.server.policy.listeners raftcluster.server.policy.poller"
-    " raftcluster.greylist.lists.networks",  # only to convert addresses
+    " raftcluster.greylist.lookups.resolver"
+    " raftcluster.greylist.lists.networks raftcluster.greylist.lookups.spf raftcluster.greylist.lookups.wire",  # only to convert addresses
     "spftrace": "raftcluster.greylist.lookups.spf",
     "ssl": "raftcluster.transport.tls",
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+from contextlib import suppress
 from typing import Any, Self
 
 import dns.message
@@ -12,16 +13,19 @@ import dns.rrset
 
 
 class NameServer:
-    """Answers by UDP from the records that were added."""
+    """Answers from the records that were added: by UDP, and by TCP if that is too small."""
 
     def __init__(self, port: int = 0) -> None:
         self._records: dict[tuple[str, str], dns.rrset.RRset] = {}
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._socket.bind(("127.0.0.1", port))
+        self._socket, self._listener = _bind(port)
+        self._tcp_thread = threading.Thread(target=self._serve_tcp, daemon=True)
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
         self.asked: list[str] = []
         """The names of all questions."""
+        self.codes: dict[str, dns.rcode.Rcode | None] = {}
+        """The end of a name -> the error for it; None for no answer."""
+        self.absent_ttl = 3600
         self.awake = threading.Event()
         """Answers are held back while it is cleared."""
         self.awake.set()
@@ -37,6 +41,7 @@ class NameServer:
 
     def __enter__(self) -> Self:
         self._thread.start()
+        self._tcp_thread.start()
         return self
 
     def __exit__(self, *_: Any) -> None:
@@ -44,16 +49,49 @@ class NameServer:
         self._socket.sendto(b"", self._socket.getsockname())
         self._thread.join()
         self._socket.close()
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._tcp_thread.join()
+        self._listener.close()
 
     def _serve(self) -> None:
         while (received := self._socket.recvfrom(4096))[0]:
-            query = dns.message.from_wire(received[0])
-            question, response = query.question[0], dns.message.make_response(query)
-            name = question.name.to_text(omit_final_dot=True)
-            self.asked.append(name)
-            self.awake.wait()
-            if records := self._records.get((name, question.rdtype.name)):
-                response.answer.append(records)
-            else:
-                response.set_rcode(dns.rcode.NXDOMAIN)
-            self._socket.sendto(response.to_wire(max_size=65_000), received[1])
+            if response := self._response(received[0], 1_232):
+                self._socket.sendto(response, received[1])
+
+    def _serve_tcp(self) -> None:
+        with suppress(OSError):
+            while True:
+                with self._listener.accept()[0] as connection:
+                    response = self._response(connection.recv(4096)[2:], 65_535)
+                    connection.sendall(len(response).to_bytes(2) + response)
+
+    def _response(self, message: bytes, longest: int) -> bytes:
+        query = dns.message.from_wire(message)
+        question, response = query.question[0], dns.message.make_response(query)
+        name = question.name.to_text(omit_final_dot=True)
+        self.asked.append(name)
+        self.awake.wait()
+        if codes := [code for end, code in self.codes.copy().items() if name.endswith(end)]:
+            if codes[0] is None:
+                return b""
+            response.set_rcode(codes[0])
+        elif records := self._records.get((name, question.rdtype.name)):
+            response.answer.append(records)
+        else:
+            response.set_rcode(dns.rcode.NXDOMAIN)
+            response.authority.append(dns.rrset.from_text(".", 3600, "IN", "SOA", f". . 1 1 1 1 {self.absent_ttl}"))
+        return response.to_wire(max_size=longest, prefer_truncation=True)
+
+
+def _bind(port: int) -> tuple[socket.socket, socket.socket]:
+    """A socket for UDP and one for TCP, with the same port."""
+    while True:
+        listener, udp = socket.create_server(("127.0.0.1", port)), socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            udp.bind(listener.getsockname())
+            return udp, listener
+        except OSError:
+            listener.close()
+            udp.close()
+            if port:
+                raise

@@ -6,6 +6,7 @@ Each end is installed in a temporary folder that precedes .venv on the path, als
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -15,7 +16,7 @@ from tests.support.checkout import ROOT
 
 TESTS = {
     "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/test_seeds",
-    "dnspython": "greylist/test_dns",
+    "dnspython": "hosts/discovery/test_dns_records",
     "spftrace": "greylist/test_dns",
     "click": "cli/test_common cli/test_commands",
     "cryptography": "transport/test_certificates",
@@ -42,7 +43,7 @@ def main(arguments: list[str]) -> int:
     ranges = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     ends = {"oldest": [each.replace(">=", "==") for each in ranges], "newest": ranges}
     chosen = [arguments.pop(0)] if arguments and arguments[0] in ends else list(ends)
-    names = " ".join([*(TESTS[each.partition(">=")[0]] for each in ranges), WHOLE]).split()
+    names = " ".join([*(TESTS[re.split("[>=]", each)[0]] for each in ranges), WHOLE]).split()
     failed = [end for end in chosen if not passes(ends[end], arguments or [f"tests/{name}.py" for name in names])]
     print(f"failed: {', '.join(failed)}" if failed else f"passed: {', '.join(chosen)}")
     return 1 if failed else 0

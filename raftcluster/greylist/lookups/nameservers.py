@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Final, NamedTuple
 
@@ -13,6 +15,9 @@ from raftcluster.greylist.lookups.facts import ClientAddress
 
 VARIABLE: Final = "RAFTCLUSTER_NAMESERVERS"
 DNS_PORT: Final = 53
+RESOLV_CONF: Final = "/etc/resolv.conf"
+
+Server = tuple[str, int]
 
 _RESERVED: Final = re.compile(
     r"(^|\.)(example(\.com|\.net|\.org)?|test|invalid|localhost|localdomain|local|internal|onion|alt|home\.arpa)\.?$",
@@ -24,7 +29,7 @@ _RESERVED: Final = re.compile(
 class Nameservers(NamedTuple):
     """The servers that a node asks."""
 
-    addresses: tuple[tuple[str, int], ...]
+    addresses: tuple[Server, ...]
     """Empty for those of /etc/resolv.conf."""
 
     @classmethod
@@ -37,6 +42,16 @@ class Nameservers(NamedTuple):
         if words in ([], ["none"]):
             return None
         return cls(() if words == ["system"] else tuple(_address(word, subject) for word in words))
+
+    def servers(self) -> tuple[Server, ...]:
+        """The addresses, or those that /etc/resolv.conf has now."""
+        if self.addresses:
+            return self.addresses
+        try:
+            found = os.stat(RESOLV_CONF)
+            return _servers_in(RESOLV_CONF, (found.st_ino, found.st_size, found.st_ctime_ns))
+        except OSError:
+            return ()
 
     def may_ask_for(self, name: str) -> bool:
         """False for a reserved name, unless the operator has chosen the servers."""
@@ -53,7 +68,17 @@ def client_address(client: str) -> ClientAddress:
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
-def _address(text: str, subject: str) -> tuple[str, int]:
+@lru_cache(maxsize=1)
+def _servers_in(path: str, version: object) -> tuple[Server, ...]:
+    servers = []
+    with open(path, encoding="latin-1") as file:
+        for address in re.findall(r"(?m)^[ \t]*nameserver[ \t]+([^\s#;]+)", file.read()):
+            with suppress(ValueError):
+                servers.append((str(ip_address(address)), DNS_PORT))
+    return tuple(dict.fromkeys(servers))
+
+
+def _address(text: str, subject: str) -> Server:
     with_port = re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", text)
     host, port = (with_port[1], int(with_port[2])) if with_port else (text, DNS_PORT)
     try:

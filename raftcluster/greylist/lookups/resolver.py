@@ -1,23 +1,18 @@
-"""DNS queries with a cache, by dnspython. Thread: one event loop."""
+"""DNS questions to a node's name servers, with a cache. Thread: one event loop."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import os
+import socket
 import time
 from collections import OrderedDict
-from typing import Any
-
-import dns.asyncresolver
-import dns.exception
-import dns.name
-import dns.nameserver
-import dns.resolver
+from collections.abc import Callable
+from contextlib import suppress
 
 from raftcluster import limits
-from raftcluster.greylist.lookups.nameservers import Nameservers
-
-log = logging.getLogger("raftcluster.greylist")
+from raftcluster.greylist.lookups.nameservers import Nameservers, Server
+from raftcluster.greylist.lookups.wire import DnsAnswer, is_truncated, to_answer, to_question
 
 Texts = list[str] | None
 """Records as text: empty if there are none, None if no server has answered."""
@@ -26,28 +21,17 @@ Texts = list[str] | None
 class CachingResolver:
     """Keeps answers for their time to live, and sends equal questions that overlap once."""
 
-    def __init__(self, nameservers: Nameservers) -> None:
-        self._nameservers = nameservers
+    def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None] = lambda: None) -> None:
+        """`on_failure` is called when the preferred server has not answered, which may be the fault of the name."""
+        self.nameservers, self._on_failure = nameservers, on_failure
         self._cache: OrderedDict[tuple[str, str], tuple[float, Texts]] = OrderedDict()
         self._cached_bytes = 0
         self._pending: dict[tuple[str, str], asyncio.Task[Texts]] = {}
-        self.answers = 0
-        """The number of questions that a server has answered."""
-        self._resolver = resolver = dns.asyncresolver.Resolver(configure=False)
-        if nameservers.addresses:
-            resolver.nameservers = [dns.nameserver.Do53Nameserver(*each) for each in nameservers.addresses]
-        else:
-            try:
-                resolver.read_resolv_conf("/etc/resolv.conf")
-            except (dns.exception.DNSException, ValueError) as error:
-                log.warning("no SPF and no DNSBL: /etc/resolv.conf: %s; give --nameserver", error)
-        resolver.use_edns(0)
-        resolver.timeout, resolver.lifetime = limits.DNS_WAIT_SECONDS * 2, limits.DNS_QUERY_SECONDS
+        self._preferred: Server | None = None
+        """The server that has answered last."""
 
     async def query(self, name: str, kind: str) -> Texts:
         """The records of the kind A, AAAA, MX, PTR or TXT."""
-        if not self._nameservers.may_ask_for(name):
-            return []
         key = (name.lower().rstrip("."), kind)
         expires, texts = self._cache.get(key, (0.0, None))
         if time.monotonic() < expires:
@@ -59,7 +43,7 @@ class CachingResolver:
 
     async def _fetch(self, key: tuple[str, str]) -> Texts:
         try:
-            texts, lifetime = await self._ask(*key)
+            texts, lifetime = await self.ask(*key) or (None, limits.DNS_QUERY_SECONDS)
         finally:
             del self._pending[key]
         if key in self._cache:
@@ -71,30 +55,79 @@ class CachingResolver:
             self._cached_bytes -= _size(oldest)
         return texts
 
-    async def _ask(self, name: str, kind: str) -> tuple[Texts, float]:
-        """The records, and the seconds for which they stay valid."""
+    async def ask(self, name: str, kind: str) -> DnsAnswer | None:
+        """The first answer of any server, past the cache. The next server is asked as soon as one fails or is slow."""
         try:
-            absolute = dns.name.Name([*name.encode("ascii").split(b"."), b""])
-        except (dns.exception.DNSException, UnicodeError):
-            return [], limits.DNS_ABSENT_SECONDS
-        try:
-            records = (await self._resolver.resolve(absolute, kind, raise_on_no_answer=False)).rrset
-        except dns.resolver.NXDOMAIN:
-            records = None
-        except (dns.exception.DNSException, OSError):
-            return None, limits.DNS_QUERY_SECONDS
-        self.answers += 1
-        if records is None:
-            return [], limits.DNS_ABSENT_SECONDS
-        return [_text(kind, each) for each in records], min(records.ttl, limits.DNS_CACHE_SECONDS)
+            question = to_question(os.urandom(2), name, kind)
+        except ValueError:
+            question = b""
+        if not question or not self.nameservers.may_ask_for(name):
+            return DnsAnswer([], limits.DNS_ABSENT_SECONDS)
+        servers = sorted(self.nameservers.servers(), key=lambda each: each != self._preferred)
+        if len(servers) == 1:
+            server, answer = servers[0], await exchange(servers[0], question, limits.DNS_QUERY_SECONDS)
+        else:
+            server, answer = await _first_answer(servers, question) or (("", 0), None)
+        if answer is not None:
+            self._preferred = server
+        if answer is None or server != servers[0]:
+            self._on_failure()
+        return answer
 
 
-def _text(kind: str, record: Any) -> str:
-    if kind == "TXT":
-        return b"".join(record.strings).decode("utf-8", "replace")
-    return str(record.exchange if kind == "MX" else record).rstrip(".")
+async def _first_answer(servers: list[Server], question: bytes) -> tuple[Server, DnsAnswer] | None:
+    unasked, attempts = servers[::-1], dict[asyncio.Task[DnsAnswer | None], Server]()
+    try:
+        while unasked or attempts:
+            if unasked:
+                server = unasked.pop()
+                attempts[asyncio.create_task(exchange(server, question, limits.DNS_QUERY_SECONDS))] = server
+            pause = limits.DNS_NEXT_SERVER_SECONDS if unasked else None
+            done, _ = await asyncio.wait(attempts, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in done:
+                server = attempts.pop(attempt)
+                if (answer := attempt.result()) is not None:
+                    return server, answer
+        return None
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+
+
+async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswer | None:
+    """One server's answer; None if it gives none in time. Each question has a port of its own, against forged answers."""
+    loop, family = asyncio.get_running_loop(), socket.AF_INET6 if ":" in server[0] else socket.AF_INET
+
+    def repeat() -> None:
+        with suppress(OSError):
+            udp.send(question)
+
+    repetition = loop.call_later(deadline / 3, repeat)
+    try:
+        async with asyncio.timeout(deadline):
+            with socket.socket(family, socket.SOCK_DGRAM) as udp:
+                udp.setblocking(False)
+                udp.connect(server)
+                udp.send(question)
+                message = await loop.sock_recv(udp, 65_535)
+            if is_truncated(message):
+                message = await _exchange_by_tcp(server, question)
+    except (OSError, EOFError):
+        return None
+    finally:
+        repetition.cancel()
+    return to_answer(question, message)
+
+
+async def _exchange_by_tcp(server: Server, question: bytes) -> bytes:
+    reader, writer = await asyncio.open_connection(*server)
+    try:
+        writer.write(len(question).to_bytes(2) + question)
+        return await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+    finally:
+        writer.close()
 
 
 def _size(texts: Texts) -> int:
     """The approximate memory of a cached answer."""
-    return 500 + sum(60 + len(each) for each in texts or ())
+    return 500 + (60 * len(texts) + sum(map(len, texts)) if texts else 0)

@@ -1,7 +1,7 @@
 """The look-ups of a node, on a thread of their own that starts with the first one.
 
 A check waits for a limited time and then goes on with the facts that have arrived. The look-up continues and fills the cache. While
-the name servers are silent, checks wait only for the cache.
+`probes` finds the name servers silent, checks wait only for the cache.
 """
 
 from __future__ import annotations
@@ -11,17 +11,15 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING
 
 from raftcluster import limits
 from raftcluster.aio import LoopThread
 from raftcluster.errors import Unavailable
+from raftcluster.greylist.lookups import blocklists
 from raftcluster.greylist.lookups.facts import DnsFacts, DnsQuestion, SpfResult
 from raftcluster.greylist.lookups.nameservers import Nameservers
-
-if TYPE_CHECKING:
-    from raftcluster.greylist.lookups.resolver import CachingResolver
+from raftcluster.greylist.lookups.probes import Probes
+from raftcluster.greylist.lookups.resolver import CachingResolver
 
 log = logging.getLogger("raftcluster.greylist")
 
@@ -37,24 +35,37 @@ class Lookups:
         self._thread: LoopThread | None = None
         self._is_closed = False
         self._places = threading.Semaphore(limits.DNS_LOOKUPS)
-        self._overdue = self._answers = 0
-        """Checks that have waited in vain since the resolver had so many answers."""
+        self._places_after_deferral = threading.Semaphore(limits.DNS_LOOKUPS)
+        """Apart, because any client can fill these with slow domains of its own, and must not gain an exemption by that."""
+        self._probes = Probes(nameservers)
+        self._resolver = self._probes.resolver
+        self._zones_tested: tuple[Sequence[str], float] = ((), 0.0)
+        """The zones of the last test, and the time of the next."""
 
     def ask(self, question: DnsQuestion, deadline: float, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
         """Call `on_facts` exactly once, within `deadline` seconds. If answers were missing then, `on_late` gets them afterwards."""
+        places = self._places if on_late is None else self._places_after_deferral
         with self._lock:
-            is_usable = not self._is_closed and (self._thread is None or self._thread.is_running())  # not in a fork
-            if is_usable and self._places.acquire(blocking=False):
-                work = self._answer(question, time.monotonic() + deadline, on_facts, on_late)
+            if self._is_usable() and places.acquire(blocking=False):
+                work = self._answer(question, places, time.monotonic() + deadline, on_facts, on_late)
                 asyncio.run_coroutine_threadsafe(work, self._started().loop)
                 return
         on_facts(DnsFacts())
 
+    def troubles(self, zones: Sequence[str]) -> dict[str, str]:
+        """Alarm code -> text. Never waits; starts a test of the block lists if they are new, or if it is due."""
+        with self._lock:
+            tested, due = self._zones_tested
+            if zones and (zones != tested or time.monotonic() >= due) and self._is_usable():
+                self._zones_tested = (zones, time.monotonic() + limits.DNSBL_TEST_SECONDS)
+                asyncio.run_coroutine_threadsafe(self._probes.test_zones(zones), self._started().loop)
+        return self._probes.troubles(zones)
+
     def ranges(self, domains: Sequence[str]) -> tuple[dict[str, list[str]], dict[str, str]]:
         """The networks in the SPF record of each domain; and the problem of each whose record could not be read. Waits."""
-        from raftcluster.greylist.lookups import resolver, spf
+        from raftcluster.greylist.lookups import spf
 
-        uncached = resolver.CachingResolver(self.nameservers)
+        uncached = CachingResolver(self.nameservers)
         found: dict[str, list[str]] = {}
         problems: dict[str, str] = {}
 
@@ -83,39 +94,32 @@ class Lookups:
         if self._thread is not None:
             self._thread.close()
 
+    def _is_usable(self) -> bool:
+        """False after `close`, and in a fork."""
+        return not self._is_closed and (self._thread is None or self._thread.is_running())
+
     def _started(self) -> LoopThread:
         self._thread = self._thread or LoopThread("raftcluster-dns")
         return self._thread
 
     # --- loop thread
 
-    @cached_property
-    def _resolver(self) -> CachingResolver:
-        from raftcluster.greylist.lookups.resolver import CachingResolver
-
-        return CachingResolver(self.nameservers)
-
-    async def _answer(self, question: DnsQuestion, end: float, on_facts: OnFacts, on_late: OnFacts | None) -> None:
+    async def _answer(
+        self, question: DnsQuestion, places: threading.Semaphore, end: float, on_facts: OnFacts, on_late: OnFacts | None
+    ) -> None:
         facts = DnsFacts(SpfResult("temperror" if question.sender else ""))
         work = asyncio.create_task(self._collect(question, facts))
-        work.add_done_callback(lambda _: self._places.release())
+        work.add_done_callback(lambda _: places.release())
         try:
-            longest = limits.DNS_SILENT_WAIT_SECONDS if self._is_silent() else limits.DNS_WAIT_SECONDS
+            longest = limits.DNS_SILENT_WAIT_SECONDS if self._probes.silence else limits.DNS_WAIT_SECONDS
             await asyncio.wait([work], timeout=min(longest, end - time.monotonic()))
         finally:
             on_facts(DnsFacts(facts.spf, facts.listed_by))
         if not work.done():
-            self._overdue += 1
-            if self._is_silent() and self._overdue == limits.DNS_SILENT_CHECKS:
-                log.warning("the name servers do not answer: greylisting without SPF and DNSBL until they do")
+            self._probes.test_servers()
             await work
             if on_late is not None:
                 on_late(facts)
-
-    def _is_silent(self) -> bool:
-        if self._answers != self._resolver.answers:
-            self._overdue, self._answers = 0, self._resolver.answers
-        return self._overdue >= limits.DNS_SILENT_CHECKS
 
     async def _collect(self, question: DnsQuestion, facts: DnsFacts) -> None:
         async def ask_spf() -> None:
@@ -125,15 +129,11 @@ class Lookups:
                 facts.spf = await spf.evaluate(self._resolver, question.client, question.sender, question.helo)
 
         async def ask_dnsbl(zone: str) -> None:
-            reversed_address = question.client.reverse_pointer.rsplit(".", 2)[0]
-            if any(map(_is_listing, await self._resolver.query(f"{reversed_address}.{zone}", "A") or ())):
-                facts.listed_by = zone
+            addresses = await self._resolver.query(f"{blocklists.entry_of(question.client)}.{zone}", "A") or []
+            self._probes.note_answer(zone, addresses)
+            if blocklists.is_listing(addresses):
+                facts.listed_by = blocklists.without_keys(zone)
 
         for error in await asyncio.gather(ask_spf(), *map(ask_dnsbl, question.zones), return_exceptions=True):
             if isinstance(error, Exception):  # The records are a sender's, and must not leave a check unanswered.
                 log.warning("a DNS look-up failed: %.200a", error)
-
-
-def _is_listing(address: str) -> bool:
-    """False for the codes with which lists refuse a query, and for the addresses of a list's domain that has been sold."""
-    return address.startswith("127.") and not address.startswith("127.255.255.") and address != "127.0.0.1"

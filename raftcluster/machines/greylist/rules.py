@@ -176,7 +176,9 @@ def _folded(address: str | bytes) -> bytes:
     if isinstance(address, str) and address.isascii() and address.isprintable():
         folded = address.encode().lower()
     else:
-        folded = CONTROL.sub(lambda found: b"\\x%02x" % ord(found[0]), to_bytes(address)).lower()
+        folded = to_bytes(address).lower()
+        for control in CONTROL.findall(bytes(set(folded))):
+            folded = folded.replace(control, b"\\x%02x" % ord(control))
     if len(folded) > ADDRESS_BYTES:
         return folded[:_END_BYTES] + key_of(folded).hex().encode() + folded[-_END_BYTES:]
     return folded

@@ -52,6 +52,8 @@ def to_mail(attributes):
         or given.get("sasl_username")
         or given.get("policy_context")
         or not (client and recipient)
+        or client == "unknown"
+        or given.get("client_name") == ""
     ):
         return TO_MAIL.python(attributes)
     name, sender, instance = given.get("client_name", ""), given.get("sender", ""), given.get("instance") or None

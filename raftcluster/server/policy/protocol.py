@@ -26,6 +26,9 @@ from raftcluster.native import in_c
 REQUEST_BYTES: Final = 8 * limits.POLICY_LINE_BYTES
 NO_OPINION: Final = "DUNNO"
 """Postfix goes on with its other restrictions."""
+UNKNOWN: Final = "unknown"
+"""Postfix's word for a client without a verified name, where Exim has none; also for an address that a proxy has withheld."""
+NO_ADDRESS: Final = "0.0.0.0"
 Attributes = Mapping[str, str]
 
 assert 2 * limits.ADDRESS_BYTES < REQUEST_BYTES, "a sender and a recipient of the greatest length fit one request"
@@ -145,7 +148,8 @@ def to_mail(attributes: Attributes) -> Mail | None:
     client, recipient = get("client_address"), get("recipient")
     if not client or not recipient:
         return None
-    name, sender, instance = get("client_name", ""), get("sender", ""), get("instance") or None
+    name, sender, instance = get("client_name"), get("sender", ""), get("instance") or None
+    client, name = NO_ADDRESS if client == UNKNOWN else client, UNKNOWN if name == "" else name or ""
     return Mail(client, name, sender, recipient, instance, False, False, get("helo_name", ""))
 
 

@@ -1,0 +1,27 @@
+"""What the read group does not see. tests/e2e/test_operators.py has the rights of real users."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raftcluster.server.call_server import GroupServer
+from raftcluster.server.client import Client
+from tests.support.local_node import LocalNode
+
+ZONES = "{}.zen.dq.example, bl.example"
+KEY = "a1b2c3d4e5f6g7h8i9j0k1l2m3"
+
+
+@pytest.mark.parametrize(("right", "key"), [("read", "***"), ("change", KEY)])
+def test_the_key_of_a_block_list_is_hidden_from_the_read_group(tmp_path: Path, right: str, key: str) -> None:
+    node = LocalNode()
+    node.greylist.configure({"dnsbl": ZONES.format(KEY)})
+    with closing(GroupServer(node, tmp_path, right, os.getgid(), dict)) as server:
+        server.start()
+        client = Client(tmp_path / f"{right}.sock", timeout=60)
+        assert client.greylist.settings()["dnsbl"] == ZONES.format(key)
+        assert client.greylist.settings_history()[0]["changes"] == {"dnsbl": ZONES.format(key)}
