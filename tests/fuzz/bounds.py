@@ -9,6 +9,8 @@ from typing import Any, Final
 
 CALLS: Final = 60_000
 CALLS_PER_BYTE: Final = 300
+MAIL_CALLS: Final = 20_000
+"""For one mail's addresses, or one DNS answer, whatever the length: some 5 ms."""
 MEMORY_BYTES: Final = 24 * 1024 * 1024
 MEMORY_PER_BYTE: Final = 200
 
@@ -17,14 +19,14 @@ class TooMuch(AssertionError):
     """An input that costs more than it may."""
 
 
-def counted(run: Callable[[bytes], object], data: bytes) -> int:
+def counted(run: Callable[[bytes], object], data: bytes, bound: int = 0) -> int:
     """Run `run(data)`; how many functions it called, Python's own included. Raises `TooMuch` in the middle of it."""
-    bound = CALLS + CALLS_PER_BYTE * len(data)
+    bound = bound or CALLS + CALLS_PER_BYTE * len(data)
     calls = 0
 
     def count(frame: FrameType, event: str, argument: Any) -> None:
         nonlocal calls
-        if event in ("call", "c_call"):
+        if event == "call" or (event == "c_call" and "atheris" not in (argument.__module__ or "")):
             calls += 1
             if calls == bound:
                 raise TooMuch(f"more than {bound} calls for {len(data)} bytes")
