@@ -130,6 +130,11 @@ class Hosts:
         done = self.run(number, "nft", CUT)
         assert done.returncode == 0, done.stderr
 
+    def throttle(self, number: int, rate: str) -> None:
+        """Limit the traffic to this host, as in `500kbit`."""
+        bucket = ("tbf", "rate", rate, "burst", "16k", "latency", "200ms")
+        _run("tc", "-n", self._switch, "qdisc", "replace", "dev", f"port{number}", "root", *bucket)
+
     def heal(self, number: int) -> None:
         """Undo `cut`; returns when another host answers a ping."""
         done = self.run(number, "nft", HEAL)

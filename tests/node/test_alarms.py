@@ -168,6 +168,16 @@ def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, wo
     assert world.run(10) == ["-catching-up mx3"]
 
 
+def test_a_member_keeps_the_alarms_of_a_leader_whose_reports_are_late():
+    world = World()
+    world.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
+    assert world.run(15) == ["+catching-up mx3"]
+    world.mute = {"ac", "bc"}
+    for _ in range(40):
+        world.run(0.5)
+        assert "mx3 is not receiving the log" in world.text("c")
+
+
 def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
     world = World()
     world.mute = {"ac", "bc"}

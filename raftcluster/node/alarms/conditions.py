@@ -142,7 +142,7 @@ def of_lag(sample: NodeSample, member: str, *, is_advancing: bool) -> AlarmCondi
     elif is_advancing:
         text = f"{name} is catching up: it lacks {entries} log entries"
     else:
-        text = f"{name} is not receiving or not applying the log: it lacks {entries} entries"
+        text = f"{name} is not receiving the log, or catching up very slowly: it lacks {entries} entries"
     remedy = "its checks do without the cluster meanwhile; if that lasts, check its line (rate, MTU), disk and load"
     return AlarmCondition(ClusterAlarm("catching-up", name, text, remedy), limits.DOWN_SECONDS)
 

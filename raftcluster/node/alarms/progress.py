@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Mapping
 
 from raftcluster import limits
 from raftcluster.node.alarms.conditions import NodeSample
@@ -13,16 +13,22 @@ class LogHistory:
     """The indexes of the last seconds."""
 
     def __init__(self) -> None:
-        self._samples: deque[tuple[float, int, Mapping[str, int]]] = deque()
+        self._commits: deque[tuple[float, int]] = deque()
+        self._behind: dict[str, tuple[int, float]] = {}
+        """Member -> its index, and when that last rose while it was behind."""
 
     def step(self, now: float, sample: NodeSample) -> dict[str, bool]:
-        """The members that lack what was committed `BEHIND_SECONDS` ago -> whether they have advanced since."""
-        samples = self._samples
-        samples.append((now, sample.commit_index, sample.indexes))
-        while len(samples) > 1 and now - samples[1][0] >= limits.BEHIND_SECONDS:
-            samples.popleft()
-        _, committed, before = samples[0]
-        return {each: index > before.get(each, index) for each, index in sample.indexes.items() if index < committed}
+        """The members that lack what was committed `BEHIND_SECONDS` ago -> whether they have advanced lately."""
+        commits, before = self._commits, self._behind
+        commits.append((now, sample.commit_index))
+        while len(commits) > 1 and now - commits[1][0] >= limits.BEHIND_SECONDS:
+            commits.popleft()
+        self._behind = {}
+        for member, index in sample.indexes.items():
+            if index < commits[0][1]:
+                last, rose = before.get(member, (index, -math.inf))
+                self._behind[member] = (index, now if index > last else rose)
+        return {member: now - rose < limits.ALARM_SLOW_SECONDS for member, (_, rose) in self._behind.items()}
 
 
 class CheckHistory:

@@ -76,7 +76,7 @@ class AlarmTracker:
         self._heard: dict[str, float] = {}
         """Member -> its last sign of life, or the time since which one is awaited."""
         self._direct: dict[str, float] = {}
-        """Peer -> its last message, or the beginning of its link."""
+        """Peer -> the arrival of its last message."""
         self._linked: dict[str, float] = {}
         """Peer -> the last step at which it had a link."""
         self._losses: dict[str, list[float]] = {}
@@ -123,13 +123,14 @@ class AlarmTracker:
         found += [conditions.of_silence(sample, peer) for peer in sorted(slow)]
         found += self._find_progress(sample, reports, down, full)
         reported = self._reported.step(now, found, self.alarms)
-        heard = [each for each in sorted(sample.links) if now - self._direct[each] < limits.ALARM_STALL_SECONDS]
+        heard = sorted(sample.links.keys() & self._direct.keys())
         self.report = reports[self._me] = self.report._replace(alarms=[list(each) for each in reported], links=heard)
 
         # Every node derives these from the reports. Passed on, they would be out of date when a partition heals.
         derived = self._derived.step(now, conditions.of_quorum(sample, down, full), self.alarms)
         self.own = reported + derived
-        everywhere = [ClusterAlarm(*row) for report in reports.values() for row in report.alarms] + derived
+        known = [*(self._reports[each] for each in sorted(slow & self._reports.keys())), *reports.values()]
+        everywhere = [ClusterAlarm(*row) for report in known for row in report.alarms] + derived
         silent = peers - reports.keys() - set(sample.older)
         self.alarms = self._undecided(sample, silent) | {each.key: each for each in everywhere}
 
@@ -143,7 +144,8 @@ class AlarmTracker:
         return self._announce()
 
     def _note_links(self, sample: NodeSample, before: float) -> None:
-        self._direct = {each: self._direct.get(each, self._now) for each in sample.links}
+        fresh = {each: at for each, at in self._direct.items() if self._now - at < limits.ALARM_STALL_SECONDS}
+        self._direct = fresh | dict.fromkeys(sample.older, self._now)
         recent = {each: at for each, at in self._linked.items() if before - at < limits.DOWN_SECONDS}
         self._linked = recent | dict.fromkeys(sample.links, self._now)
 
