@@ -58,6 +58,10 @@ HEARTBEAT_SECONDS: Final = 0.050
 ELECTION_MIN_SECONDS: Final = 0.300
 ELECTION_MAX_SECONDS: Final = 0.600
 CHECK_QUORUM_SECONDS: Final = 0.600
+STALL_SECONDS: Final = (
+    2.0  # for which a leader may hold up the others: longer than the writes of a disk that is only slow
+)
+LATE_SECONDS: Final = 1.0  # a leader whose majority answers later cannot decide checks within their deadline
 OUTAGE_SECONDS: Final = 0.750  # without a leader, before a check may do without the cluster at once
 LOCAL_DECISION_SECONDS: Final = 0.400  # of a check's deadline, kept for some flushes of the node's own slow disk
 ARBITER_LOOK_SECONDS: Final = 0.5  # between an arbiter's looks at its role

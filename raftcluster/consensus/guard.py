@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-from raftcluster import failpoints
+from raftcluster import failpoints, limits
 from raftcluster.consensus import voter_set
 from raftcluster.consensus.cluster_time import ClusterTime, Known
 from raftcluster.consensus.election import NEVER, Election
@@ -54,6 +54,11 @@ GUARDS = {
     "disk_latency": "election time-outs grow with the latency of the disk",
     "single": "a cluster of one waits for its own disk",
     "recover": "after a restart the tables win over the log",
+    # Progress
+    "stalled_write": "a leader resigns when a majority has long had an entry that its own disk lacks",
+    "stalled_apply": "a leader resigns when it has long applied nothing of what is committed",
+    "slow_leader": "a leader whose majority keeps answering late is replaced, if a faster majority exists",
+    "bridge": "a voter that reaches all others replaces a leader that does not",
     # Cluster time
     "late_time": "within a term the time heard never falls behind its slowest possible course",
     "time_floor": "a stamp is never below the last one in the log",
@@ -301,8 +306,9 @@ class Guard:
             return None
         if message["term"] == engine.term and engine.leader not in (None, peer):
             raise FrameError(f"term {engine.term} has another leader", subject=peer)
-        self.election.leader_heard = self._now()
-        time = message.get("time")
+        time, fresh = message.get("time"), message.get("fresh")
+        is_late = time is not None and fresh is not None and time - fresh > 1000 * limits.LATE_SECONDS
+        self.election.on_append(is_late=is_late and self.is_on("slow_leader"))
         if time is not None:
             self._clock.follow(message["term"], float(time))
         reply = _AppendReply(int(message.get("seq", 0)))
@@ -438,8 +444,16 @@ class Guard:
         times = sorted([now, *(confirmed.get(p, NEVER) for p in engine.others)], reverse=True)
         return now - times[len(times) // 2]
 
+    def waits_for_own_disk(self) -> bool:
+        """True at a leader without which a majority has acknowledged more than is durable here."""
+        if len(self._late) < 2:
+            return False
+        engine = self._engine
+        ahead = [peer for peer, (term, _) in self._late.items() if term == engine.term and peer in engine.others]
+        return 2 * len(ahead) > len(engine.others) + 1
+
     def resign(self) -> None:
-        """At a leader that cannot write: have the voter with the longest log campaign at once, even if it lacks entries."""
+        """At a leader that cannot go on: have the voter with the longest log campaign at once, even if it lacks entries."""
         engine = self._engine
         candidates = [
             (max(engine.match_index(peer) or 0, self._late.get(peer, (0, 1))[1] - 1), peer)

@@ -24,9 +24,9 @@ from raftcluster import limits
 from raftcluster.consensus import messages, operations, recovery, voter_set
 from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.cluster_time import ClusterTime
-from raftcluster.consensus.election import Leadership
 from raftcluster.consensus.guard import Guard
 from raftcluster.consensus.journal import Journal
+from raftcluster.consensus.leadership import Leadership
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.operations import Operation
 from raftcluster.consensus.outbox import Answer, Outbox
@@ -92,7 +92,7 @@ class Replica:
         )
         self.guard = Guard(self.engine, ports, self.timing, self.clock, frozenset(disabled))
         self.queries = Queries(self.engine, self.guard, self.clock, ports)
-        self.leadership = Leadership(self.engine, self.clock, ports, self.timing.election_max)
+        self.leadership = Leadership(self.engine, self.guard, self.clock, ports, self.timing.election_max)
 
         self.outbox = Outbox()
         self._queue: OrderedDict[bytes, None] = OrderedDict()

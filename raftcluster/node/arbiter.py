@@ -1,7 +1,7 @@
 """An arbiter: a voter on a host without mail, which gives two mail servers a third vote.
 
 It stores everything, because it may be the only survivor that has an acknowledged change. For the same reason it can be elected. It
-then passes leadership on, so that checks do not wait for a small or distant machine.
+then passes leadership on, so that checks do not wait for a small or distant machine, unless the others have no link with each other.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Arbiter(Background):
 
     def _transfer(self, replica: Replica) -> bool:
         """Begin a transfer to a voter that would keep leadership; False if there is none, or another node leads. Tick thread."""
-        return any(
+        return not replica.leadership.is_bridging and any(
             replica.caught_up(peer)
             and abs(replica.leadership.skews.get(peer, 0.0)) <= 1000 * limits.CLOCK_ALARM_SECONDS
             and replica.leadership.transfer(peer)

@@ -1,6 +1,6 @@
 """`python -m tests.chaos.disk MOUNT BACKING SEED [parallel]`: a file system (FUSE) that can be slow, fail to sync, lie, and lose power.
 
-Driven by JSON lines on standard input: {"delay": seconds of each sync, "error": true (every sync fails with EIO), "lie":
+Driven by JSON lines on standard input: {"delay": seconds of each sync, "hang": true (a sync, and all behind it, waits), "error": true (every sync fails with EIO), "lie":
 true (every sync succeeds, and keeps nothing)} sets the faults. {"power": part} undoes what was written and not synced:
 every write for "all", each by the throw of a coin for "loss", and for a number each part of so many bytes, aligned as
 sectors and pages are, by a coin of its own, so that writes are torn. Each line is answered with the counts so far. No process may have a
@@ -66,6 +66,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
         self._backing, self._random = backing, random
         self._lock = threading.Lock()
         self._never = threading.Event()
+        self._changed = threading.Condition(self._lock)
         self._faults: dict[str, Any] = {}
         self._counts: Counter[str] = Counter()
         self._unsynced: dict[str, list[_Unsynced]] = {}
@@ -84,6 +85,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
                 self._lose(command["power"])
             else:
                 self._faults = command
+                self._changed.notify_all()
             return dict(self._counts)
 
     def _lose(self, power: str | int) -> None:
@@ -182,6 +184,8 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
                 self._counts["syncs failed"] += 1
                 raise mfusepy.FuseOSError(errno.EIO)
             self._counts["syncs delayed"] += bool(delay)
+            self._counts["syncs hung"] += bool(self._faults.get("hang"))
+            self._changed.wait_for(lambda: not self._faults.get("hang"))
         self._never.wait(delay)  # the power may go meanwhile
         with self._lock:
             if self._faults.get("lie"):

@@ -138,6 +138,32 @@ def delay(cluster: Cluster) -> Iterator[None]:
     yield from _on_links(cluster, _all_links(cluster, {"delay": least, "jitter": least}), "delayed")
 
 
+def half_broken(rule: dict[str, Any], counted: str) -> Fault:
+    """The packets of one node are harmed; the others go on without it."""
+
+    def harm(cluster: Cluster) -> Iterator[None]:
+        node = cluster.target()
+        cluster.losing(node, f"packets {counted}")
+        links = {(node.number, other.number): rule for other in cluster.nodes if other is not node}
+        for _ in _on_links(cluster, links, counted):
+            _others_go_on(cluster, node)
+            yield
+
+    return harm
+
+
+def _others_go_on(cluster: Cluster, node: NodeProcess) -> None:
+    """Wait until another node leads, and has committed more than was written before."""
+    others = [other for other in cluster.nodes if other is not node]
+    written = max(cluster.ask(other, "status")["last_index"] for other in others)
+
+    def goes_on() -> bool:
+        states = [cluster.ask(other, "status") for other in others]
+        return any(each["role"] == "leader" and each["commit_index"] > written for each in states)
+
+    eventually(goes_on, STEP_DOWN_SECONDS, f"the others go on without {node.name}")
+
+
 def _all_links(cluster: Cluster, rule: dict[str, Any]) -> Links:
     numbers = [node.number for node in cluster.nodes]
     return {(one, other): rule for one in numbers for other in numbers if one != other}
@@ -241,6 +267,18 @@ def slow_disk(cluster: Cluster) -> Iterator[None]:
     volume.command()
 
 
+def hung_disk(cluster: Cluster) -> Iterator[None]:
+    node, volume = cluster.disk()
+    cluster.losing(node, "hung disk")
+    before = volume.command().get("syncs hung", 0)
+    try:
+        eventually(lambda: volume.command(hang=True).get("syncs hung", 0) > before, FELT_SECONDS, "a sync hangs")
+        _others_go_on(cluster, node)
+        yield
+    finally:
+        volume.command()  # A process that waits for this disk cannot even be killed.
+
+
 # ---- members and leaders
 
 
@@ -316,6 +354,8 @@ KINDS = (
     Kind("ring partition", ring, (1.5, 3), (3, 15)),
     Kind("10 % loss", loss, (2, 3), (5, 15)),
     Kind("delay with jitter", delay, (2, 3), (5, 15)),
+    Kind("slow links", half_broken({"delay": 1.5}, "delayed"), (0, 0.5), (3, 15)),
+    Kind("large packets lost", half_broken({"mtu": 300}, "too large"), (0, 0.5), (3, 15)),
     Kind("clock +1 h", clock("+1h", 3600), (1, 2), (3, 10)),
     Kind("clock -1 h", clock("-1h", -3600), (1, 2), (3, 10)),
     Kind("clock +1 d", clock("+1d", DAY_SECONDS), (1, 2), (3, 10)),
@@ -323,6 +363,7 @@ KINDS = (
     Kind("disk full", full, (0.5, 1.5), (2, 10)),
     Kind("fsync EIO", fsync_error, (0.2, 0.5), (1, 5)),
     Kind("slow disk", slow_disk, (1.5, 2.5), (3, 15)),
+    Kind("hung disk", hung_disk, (0, 0.5), (3, 15)),
     Kind("leader transfer", transfer, (0, 0.1), (0, 1)),
     Kind("add member", add, (0, 0), (3, 15)),
     Kind("remove member", remove, (0, 0), (1, 5)),

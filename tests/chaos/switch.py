@@ -1,7 +1,7 @@
 """`python -m tests.chaos.switch SEED NAMESPACE=ADDRESS ...`: the network between namespaces, with faults per directed link.
 
 The kernel here has no netem, so every host has a TUN device whose other end is this program. Driven by JSON lines on
-standard input: {"SOURCE>DESTINATION": {"cut": true, "loss": 0.1, "delay": 0.05, "jitter": 0.02}, ...} (addresses, seconds,
+standard input: {"SOURCE>DESTINATION": {"cut": true, "loss": 0.1, "delay": 0.05, "jitter": 0.02, "mtu": 500}, ...} (addresses, seconds, bytes,
 probabilities) replaces all rules; each line is answered with the counts of what was done to packets so far. Ends with
 its input.
 """
@@ -108,6 +108,8 @@ class Switch:
             self._put(target, packet)
         elif rule.get("cut"):
             self._counts["cut"] += 1
+        elif len(packet) > rule.get("mtu", PACKET_BYTES):
+            self._counts["too large"] += 1
         elif self._random.random() < rule.get("loss", 0):
             self._counts["lost"] += 1
         elif delay := rule.get("delay", 0) + self._random.random() * rule.get("jitter", 0):

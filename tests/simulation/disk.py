@@ -50,27 +50,28 @@ class Disk:
         self.healing = False
         self._logging = False
         self._saving = False
+        self._hung: set[str] = set()
 
     def kick(self) -> None:
         """Begin to write what waits."""
         log, tables = self.log, self.tables
-        if not self._logging and log.ticket > log.durable and log.health == "ok":
+        if not self._logging and log.ticket > log.durable and log.health == "ok" and "log" not in self._hung:
             self._logging = True
             ticket = log.ticket
             self._world.after(self._log_seconds(), lambda: self._logged(ticket))
-        if not self._saving and tables.units and tables.health == "ok":
+        if not self._saving and tables.units and tables.health == "ok" and "tables" not in self._hung:
             self._saving = True
             self._world.after(self._unit_seconds(), self._saved)
 
     def _logged(self, ticket: int) -> None:
         self._logging = False
-        if not self.log.closed:
+        if not self.log.closed and "log" not in self._hung:
             self.log.complete(ticket)
             self.kick()
 
     def _saved(self) -> None:
         self._saving = False
-        if not self.tables.closed and self.tables.units:
+        if not self.tables.closed and self.tables.units and "tables" not in self._hung:
             self.tables.write(1)
             self._unit()
             self.tables.notify()
@@ -96,6 +97,11 @@ class Disk:
         else:
             self.log.write(self._world.random.randint(0, self.log.records))
             self.log.fail()
+
+    def hang(self, *stores: str) -> None:
+        """Writes of these stores (`log`, `tables`) neither end nor fail; those of the others go on."""
+        self._hung = set(stores)
+        self.kick()
 
     def fill(self) -> None:
         self.log.fill()

@@ -37,6 +37,9 @@ KINDS: Final = (
     "slow processors",
     "full disks",
     "failed disks",
+    "hung disks",
+    "slow links",
+    "narrow links",
     "stopped by their disk",
     "clock jumps",
     "leadership transfers",
@@ -70,10 +73,12 @@ class Faults:
         self._over = False
         self._names = list(processes)
         self._replacements: list[Replacement] = []
+        self.harmed: set[str] = set()
+        """Processes from which no progress is expected."""
 
     def begin(self) -> None:
         self._world.counts["runs with 7 voters"] += self._options.voters == 7
-        self._world.after(1.0, self._next)
+        self._world.after(2.0 if self._options.lasting else 1.0, self._next)
         if self._options.wall_jumps:
             self._jump()
 
@@ -83,7 +88,8 @@ class Faults:
             self._world.counts["faults"] += 1
             self._world.tell("", f"-- {kind}")
             getattr(self, "_" + kind.replace(" ", "_"))()
-            self._world.after(self._world.random.expovariate(self._options.faults_per_second), self._next)
+            if not self._options.lasting:
+                self._world.after(self._world.random.expovariate(self._options.faults_per_second), self._next)
 
     def heal(self) -> None:
         """From now on nothing goes wrong any more, and everybody is there."""
@@ -101,7 +107,7 @@ class Faults:
             if process.disk is not None:
                 process.disk.healing = self._options.disks_heal
                 process.disk.empty()
-                process.disk.kick()
+                process.disk.hang()
             elif process.incarnation:
                 self._world.after(0.1, process.start)
 
@@ -138,6 +144,14 @@ class Faults:
         leaders = [p for p in self._up() if p.replica is not None and p.replica.engine.is_leader]
         return self._world.random.choice(leaders) if leaders else None
 
+    def _victim(self) -> Process:
+        """Mostly the leader."""
+        leader = self._leader() if self._world.chance(0.7) else None
+        victim = leader or self._processes[self._world.random.choice(self._names)]
+        self._world.tell(victim.name, "is harmed")
+        self.harmed.add(victim.name)
+        return victim
+
     def _back(self) -> float:
         return self._options.stretch * self._world.random.choice((0.05, self._world.random.uniform(0.05, 3.0)))
 
@@ -156,7 +170,8 @@ class Faults:
     def _lift_later(self) -> None:
         random = self._world.random
         seconds = random.choice((random.uniform(0.1, 1.5), random.uniform(0.5, 5.0)))
-        self._world.after(self._options.stretch * seconds, self._lift)
+        if not self._options.lasting:
+            self._world.after(self._options.stretch * seconds, self._lift)
 
     def _lift(self) -> None:
         if not self._over:  # what is cut then is cut by `heal_in_part`
@@ -191,6 +206,29 @@ class Faults:
             self._count("links cut one way")
             self._network.block(*self._world.random.sample(self._names, 2))
             self._lift_later()
+
+    def _half_broken(self, harm: Callable[[str, str], object]) -> None:
+        """One process's links in one direction."""
+        name, is_outbound = self._victim().name, self._world.chance(0.5)
+        for other in self._names:
+            if other != name:
+                harm(*((name, other) if is_outbound else (other, name)))
+        self._lift_later()
+
+    def _one_way_links(self) -> None:
+        self._count("links cut one way")
+        self._half_broken(self._network.block)
+
+    def _narrow_links(self) -> None:
+        self._count("narrow links")
+        self._half_broken(lambda source, target: self._network.narrow.add((source, target)))
+
+    def _slow_links(self) -> None:
+        """A queue in front of one process fills so slowly that no heartbeat is missed."""
+        world, began, rate = self._world, self._world.time, self._world.random.uniform(0.3, 0.6)
+        self._count("slow links")
+        self._network.lag[self._victim().name] = lambda: min(3.0, rate * (world.time - began))
+        self._lift_later()
 
     def _reset(self) -> None:
         self._network.reset(self._world.chance(0.6))
@@ -256,6 +294,14 @@ class Faults:
                     disk.empty()
 
             self._world.after(self._world.random.uniform(0.2, 4.0), empty)
+
+    def _hung_disk(self) -> None:
+        disk = self._victim().disk
+        if disk is not None:
+            self._count("hung disks")
+            disk.hang(*self._world.random.choice((("log", "tables"), ("log", "tables"), ("log",), ("tables",))))
+            if not self._options.lasting:
+                self._world.after(self._world.random.uniform(0.5, 6.0), disk.hang)
 
     def _failed_disk(self) -> None:
         up = [p for p in self._up() if p.disk is not None]

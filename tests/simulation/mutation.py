@@ -34,6 +34,10 @@ PROFILES: Final = {
     "applied": "snapshot",
     "recover": "snapshot",
     "late_time": "adversarial",
+    "stalled_write": "hung_disk",
+    "stalled_apply": "hung_disk",
+    "slow_leader": "half_broken",
+    "bridge": "half_broken",
 }
 """guard -> a profile that misses it within the first `SEEDS` seeds; most do at once."""
 
@@ -101,8 +105,8 @@ def acknowledgement_of_an_old_term(disabled: list[str]) -> bool:
 
 
 def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
-    """n3 has no link to the leader and one to n2, which hears it well: nothing is wrong with that leader."""
-    lab = GuardedLab(THREE, disabled=disabled)
+    """n3 has no link to the leader and one to n2, which hears it well: n3 must not depose it."""
+    lab = GuardedLab(THREE, disabled=[*disabled, "bridge"])
     lab.elect("n1", ["n2"])
     lab.flow(THREE)
     term = lab.term("n1")

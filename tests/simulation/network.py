@@ -13,12 +13,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
+from raftcluster import limits
 from raftcluster.codec import pack, unpack
 from tests.simulation.profiles import Options
 from tests.simulation.world import World
 
 Message = dict[str, Any]
 NEVER: Final = float("inf")
+NARROW_BYTES: Final = 400
+"""Heartbeats and acknowledgements are shorter."""
 FETCH_FAILS: Final = 0.1
 """How often a snapshot's connection cannot be made at all."""
 
@@ -52,7 +55,7 @@ class Flight(NamedTuple):
 class Connection:
     """See the module's text. `flights` and `last` are by receiver."""
 
-    __slots__ = ("alive", "blocked_since", "bytes", "closed", "draining", "ends", "flights", "last")
+    __slots__ = ("alive", "blocked_since", "bytes", "closed", "draining", "ends", "flights", "last", "stuck")
 
     def __init__(self, dialler: str, acceptor: str, time: float) -> None:
         self.ends = (dialler, acceptor)
@@ -61,6 +64,8 @@ class Connection:
         self.flights: dict[str, deque[Flight]] = {dialler: deque(), acceptor: deque()}
         self.bytes = {dialler: 0, acceptor: 0}
         self.last = {dialler: time, acceptor: time}
+        self.stuck: set[str] = set()
+        """Receivers for which a packet is lost again and again, so that nothing behind it arrives."""
         self.closed: str | None = None
         """The end that uses a newer connection; what it has sent before still arrives."""
         self.draining = {dialler: NEVER, acceptor: NEVER}
@@ -79,6 +84,10 @@ class Network:
         self.admits: Callable[[str, str], bool] = lambda one, other: True
         """Whether the two let each other in."""
         self._blocked: set[tuple[str, str]] = set()
+        self.lag: dict[str, Callable[[], float]] = {}
+        """Process -> seconds that its links add at present, in each direction."""
+        self.narrow: set[tuple[str, str]] = set()
+        """(source, target) between which packets of more than `NARROW_BYTES` are lost."""
         self._links: dict[tuple[str, str], Connection] = {}
         """(end, peer) -> the connection that this end uses."""
         self._dialling: set[tuple[str, str]] = set()
@@ -96,7 +105,13 @@ class Network:
         if connection.bytes[target] + len(payload) > self._options.link_bytes:
             return False
         world = self._world
-        arrival = max(connection.last[target], world.time + self._delay(source, target))
+        if (source, target) in self.narrow and len(payload) > NARROW_BYTES and target not in connection.stuck:
+            connection.stuck.add(target)
+            world.after(limits.LINK_IDLE_SECONDS, partial(self._break, connection, 0.05))
+        if target in connection.stuck:
+            return True
+        lag = sum(self.lag[end]() for end in (source, target) if end in self.lag)
+        arrival = max(connection.last[target], world.time + self._delay(source, target) + lag)
         connection.last[target] = arrival
         connection.bytes[target] += len(payload)
         connection.flights[target].append(Flight(arrival, payload, note))
@@ -314,6 +329,8 @@ class Network:
     def unblock(self) -> None:
         """Everything goes everywhere again, what was parked first."""
         self._blocked.clear()
+        self.lag.clear()
+        self.narrow.clear()
         for (end, _), connection in self._links.items():
             connection.blocked_since = None
             if connection.flights[end]:

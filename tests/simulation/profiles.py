@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
+from raftcluster import limits
 from raftcluster.consensus.ports import Bounds, Timing
 
 PARTITIONS: Final = (
@@ -51,6 +52,8 @@ class Options:
     """A minority of wall clocks is off by a day or half a minute, again and again."""
     part: bool = False
     """Whether only a majority is well at first, when the trouble is over: it must do."""
+    lasting: bool = False
+    """Whether there is one fault, which stays until the healing: all processes that it spares must make progress meanwhile."""
     residents: bool = False
     """Whether members, their certificates and links are those of the cluster's record, as the product's reconciler has it."""
     destroyed: bool = False
@@ -208,6 +211,32 @@ def _slow_disks(random: Random) -> Options:
     return replace(options, faults=faults, operations_per_second=4.0, seconds=16.0)
 
 
+def _lasting(random: Random, faults: tuple[str, ...], keep_entries: int = limits.LOG_KEEP_ENTRIES) -> Options:
+    """The product's time-outs, good disks, and one fault."""
+    bounds = Bounds(checkpoint_keys=10, overlay_keys=random.choice((40, 400)), keep_entries=keep_entries)
+    return Options(
+        voters=random.choice((3, 3, 5)), faults=faults, lasting=True, disks=("fast",), operations_per_second=6.0,
+        seconds=13.0, sweep=2.0, bounds=bounds,
+    )  # fmt: skip
+
+
+def _hung_disk(random: Random) -> Options:
+    """One disk hangs, and returns."""
+    return _lasting(random, ("hung disk",), random.choice((5, limits.LOG_KEEP_ENTRIES)))
+
+
+def _half_broken(random: Random) -> Options:
+    """One process's links are slow, one-way, or lose large packets; or one link is cut."""
+    return _lasting(random, ("slow links", "one way links", "narrow links", "cut one link"))
+
+
+def _lame(random: Random) -> Options:
+    """Such faults come and go among all others."""
+    options = _common(random, cut=random.random() < 0.5)
+    lame = ("hung disk", "hung disk", "slow links", "one way links", "narrow links")
+    return replace(options, faults=options.faults + lame * 3, seconds=10.0)
+
+
 def _members(random: Random) -> Options:
     """Hosts are let in and removed by the cluster's record, while nodes crash and links break; some clusters are destroyed."""
     options = _common(random, cut=random.random() < 0.6)
@@ -235,6 +264,9 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "clocks": _clocks,
     "full_disk": _full_disk,
     "slow_disks": _slow_disks,
+    "hung_disk": _hung_disk,
+    "half_broken": _half_broken,
+    "lame": _lame,
     "members": _members,
 }
 

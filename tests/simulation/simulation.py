@@ -16,6 +16,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.network import Network
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options, options_of
+from tests.simulation.progress import Progress
 from tests.simulation.residents import Residents
 from tests.simulation.workload import Workload
 from tests.simulation.world import World
@@ -95,6 +96,8 @@ class Simulation:
             self.residents.begin()
         self.workload.begin()
         self.faults.begin()
+        if self.options.lasting:
+            Progress(world, self.processes, self.faults.harmed, self.workload, self.checker).begin()
         world.run(world.time + self.options.seconds, self._failed)
         healed = self.heal()
         if not self._failed():

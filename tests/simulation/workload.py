@@ -140,16 +140,36 @@ class Workload:
             self._world.after(self._world.random.uniform(0, 0.8), partial(self._add_at, process))
             self._world.after(self._world.random.uniform(0, 2.0), partial(self.read, process))
 
+    def probe(self, process: Process, on_result: Callable[[], None]) -> None:
+        """A change at `process` and nowhere else, whose client waits however long it takes."""
+        replica = process.replica
+        assert replica is not None
+        self._lines += 1
+        client = self._client("ledger", [["add", self._lines]])
+
+        def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
+            self._answered(client, results, error)
+            if results is not None:
+                on_result()
+
+        operation = Operation(client.machine, client.ident, replica.engine.applied, client.commands)
+        process.run(lambda: replica.submit(operation, answer))
+        process.wake()
+
     def _add_at(self, process: Process) -> None:
         self._lines += 1
         self._submit("ledger", [["add", self._lines]], process)
 
-    def _submit(self, machine: str, commands: list[Any], at: Process | None = None) -> Client:
+    def _client(self, machine: str, commands: list[Any]) -> Client:
         number = len(self.clients)
         ident = self._world.random.getrandbits(64).to_bytes(8, "big") + number.to_bytes(8, "big")
         client = Client(number, ident, machine, commands)
         self.clients.append(client)
-        self.open[number] = client
+        return client
+
+    def _submit(self, machine: str, commands: list[Any], at: Process | None = None) -> Client:
+        client = self._client(machine, commands)
+        self.open[client.number] = client
         self._ask(client, at)
         return client
 

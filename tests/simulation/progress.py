@@ -1,0 +1,51 @@
+"""The rule of progress: where a connected majority with working disks exists, each change there succeeds within `SECONDS`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Final
+
+from tests.simulation.checker import Checker
+from tests.simulation.process import Process
+from tests.simulation.workload import Workload
+from tests.simulation.world import World
+
+SECONDS: Final = 5.0
+PROBE_SECONDS: Final = 0.4
+
+
+class Progress:
+    """Sends changes through the processes that are not `harmed`, which must be a majority, until the healing."""
+
+    def __init__(
+        self,
+        world: World,
+        processes: Mapping[str, Process],
+        harmed: Collection[str],
+        workload: Workload,
+        checker: Checker,
+    ) -> None:
+        self._world, self._processes, self._harmed = world, processes, harmed
+        self._workload, self._checker = workload, checker
+        self._open: set[tuple[str, float]] = set()
+
+    def begin(self) -> None:
+        self._world.after(1.0, self._probe)
+
+    def _probe(self) -> None:
+        world = self._world
+        if not self._workload.patient:
+            probe = (world.random.choice([name for name in self._processes if name not in self._harmed]), world.time)
+            self._open.add(probe)
+            self._workload.probe(self._processes[probe[0]], partial(self._open.discard, probe))
+            world.after(SECONDS, partial(self._judge, probe))
+            world.after(PROBE_SECONDS, self._probe)
+
+    def _judge(self, probe: tuple[str, float]) -> None:
+        name, sent = probe
+        self._world.counts["probes"] += 1
+        if probe in self._open and name not in self._harmed:
+            self._checker.violate(
+                "progress", f"a change at {name}, sent at {sent:.1f}, has no result after {SECONDS} s"
+            )
