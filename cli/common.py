@@ -25,6 +25,7 @@ from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
 from raftcluster.server.client import Client
 
 DIRECTORY = "/var/lib/raftcluster"
+_SWITCH = dict.fromkeys(("on", "yes", "true", "1"), True) | dict.fromkeys(("off", "no", "false", "0"), False)
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -203,6 +204,11 @@ def json_or_text(value: str) -> Any:
         return json.loads(value)
     except (ValueError, RecursionError):
         return value
+
+
+def to_switch(text: str, otherwise: Any) -> Any:
+    """The truth value of `on`, `no`, `1` and the like."""
+    return _SWITCH.get(text.strip().lower(), otherwise)
 
 
 def secret(what: str) -> str:

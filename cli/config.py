@@ -13,7 +13,16 @@ import raftcluster
 from raftcluster import limits
 from raftcluster.arguments import plain_name, read_limited, to_text
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Time, author, control, data_directory, reason_option, until_interrupted
+from raftcluster.cli.common import (
+    Commands,
+    Time,
+    author,
+    control,
+    data_directory,
+    reason_option,
+    to_switch,
+    until_interrupted,
+)
 from raftcluster.errors import FrameError, RaftclusterError
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
@@ -107,13 +116,15 @@ def set_(
     """Set KEY on every node to VALUE or to the content of a file. JSON (5, true, "text", [1, 2]) is parsed; the rest is text.
 
     A value that begins as a JSON object or list and has a mistake is refused. Files may be UTF-8, UTF-16 or Windows-1252.
-    A value has at most 1 MiB, its file 4 MiB.
+    A value has at most 1 MiB, its file 4 MiB. For a key that `config schema` shows as text or a switch, VALUE is read as that.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either VALUE or --file")
     name = getattr(file, "name", "the value")
     given = str(value) if file is None else _read(file, name, is_verbatim=text)
     parsed = given if text else _parse(given, name)
+    if not text and value is not None:
+        parsed = _as_registered(key, value, parsed)
     try:
         if is_local:
             control().config.set_local(key, parsed)
@@ -128,6 +139,21 @@ def set_(
         fault = f"{name} is too large, or has an integer of more than 64 bits or invalid text"
         raise raftcluster.Rejected(fault, subject=name, remedy=_VALUE_LIMIT) from error
     output.result({"key": key, "revision": revision}, f"{key} set at revision {revision}")
+
+
+def _as_registered(key: str, text: str, parsed: Any) -> Any:
+    """The value by the type that the embedding program has registered for the key: `450` may be text, and `off` false."""
+    if key.startswith("local/"):  # These have no schema, and one of the node's own is a switch.
+        return to_switch(text, parsed) if key == "local/maillog/enabled" else parsed
+    kinds = {
+        f"{each['prefix']}/{name}": kind.get("type")
+        for each in control().config.schemas()
+        for name, kind in each["document"]["properties"].items()
+        if isinstance(kind, dict)
+    }
+    if kinds.get(key) == "boolean":
+        return to_switch(text, parsed)
+    return text if kinds.get(key) == "string" and not isinstance(parsed, str) else parsed
 
 
 def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:

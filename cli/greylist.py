@@ -14,14 +14,23 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, author, control, json_or_text, options, pages, progress, reason_option
+from raftcluster.cli.common import (
+    Commands,
+    author,
+    control,
+    json_or_text,
+    options,
+    pages,
+    progress,
+    reason_option,
+    to_switch,
+)
 from raftcluster.cli.greylist_exemptions import exemptions
 from raftcluster.cli.greylist_lists import lists
 from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 
-_SWITCH = dict.fromkeys(("on", "yes", "true", "1"), True) | dict.fromkeys(("off", "no", "false", "0"), False)
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
 selection_options = options(
@@ -98,7 +107,7 @@ def _to_setting(text: str, current: object) -> Any:
     """The value of a setting, read by the type of its `current` one. The node judges it, and reads durations."""
     value = json_or_text(text)
     if isinstance(current, bool):
-        return _SWITCH.get(text.strip().lower(), value)
+        return to_switch(text, value)
     return text if isinstance(current, str) and not isinstance(value, str | None) else value
 
 

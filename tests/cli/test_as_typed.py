@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
@@ -141,6 +142,25 @@ def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
     assert {change: stored(change) for change in wanted} == wanted
     assert "not 'no'" in str(stored("spf=no")) and "not 'off'" in str(stored("auto_allow=off"))
     assert "training=on" in str(stored("enabled=false"))
+
+
+def test_a_registered_setting_is_read_by_its_type(service: Service) -> None:
+    class Banner(msgspec.Struct):
+        text: str = ""
+        is_shown: bool = True
+        lines: int = 1
+
+    service.node.config.register("banner", Banner)
+    for change in (
+        "banner/text 450",
+        "banner/is_shown off",
+        "banner/lines 0",
+        "other/word off",
+        "--local local/maillog/enabled off",
+    ):
+        assert run(service, "config", "set", *change.split()).stderr == ""
+    assert service.node.config.load("banner") == Banner("450", is_shown=False, lines=0)
+    assert service.node.config.get("other/word") == "off"
 
 
 def test_what_one_command_prints_the_next_takes(service: Service) -> None:

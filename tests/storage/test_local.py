@@ -10,7 +10,8 @@ import pytest
 
 import raftcluster
 from raftcluster import Node
-from raftcluster.errors import Unavailable
+from raftcluster.errors import StorageFull, Unavailable
+from raftcluster.storage import environment
 from raftcluster.storage.local import LocalStore
 from tests.support.helpers import free_ports
 
@@ -76,3 +77,13 @@ def contents(path: Path) -> bytes:
         names = [bytes(name) for name in reading.cursor().iternext(keys=True, values=False)]
         databases = [environment.open_db(name, txn=reading, create=False) for name in names]
         return b"\n".join(key + value for each in databases for key, value in reading.cursor(db=each))
+
+
+def test_a_store_that_outgrows_the_address_space_names_that_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(environment, "_address_space", lambda: 4 << 20)
+    store = LocalStore(tmp_path / "local")
+    with pytest.raises(StorageFull, match="ulimit -v"):
+        store.put(b"a", bytes(2 << 20))
+    store.close()

@@ -198,6 +198,7 @@ class _Move:
             taken.append({"file": str(path), "entries": result["taken"]})
             for each in result["skipped"]:
                 self._found.skip(f"{path} line {each['line']}: {each['text']}", each["why"])
+            self._found.notes += [f"{path} line {each['line']}: {each['why']}." for each in result["warnings"]]
         if taken:
             self._found.notes.append(
                 "A move copies the whitelists into the cluster. After editing one, run `raftcluster greylist lists import --sync FILE`."
