@@ -157,7 +157,7 @@ def main() -> None:
         return
     if NO_CHECKPOINTS in sys.argv:
         without_checkpoints()
-    with Service(sys.argv[1], policy=sys.argv[2], workers=f"{sys.argv[1]}/{WORKERS}") as service:
+    with Service(sys.argv[1], policy=sys.argv[2], workers=f"{sys.argv[1]}/{WORKERS}", dedicated=True) as service:
         service.node.config.local.set("local/maillog/enabled", False)  # the rivals write no line about each check
         serve(service.node)
 

@@ -80,7 +80,7 @@ def serve(
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
     address = None if policy == "none" else policy
     service = raftcluster.Service(
-        data_directory(), notify=True, policy=address, nameservers=nameservers or None, **settings
+        data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
     )
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())

@@ -43,7 +43,9 @@ def ours(directory: Path, day: MailDay, settings: Mapping[str, Any]) -> Iterator
         stack.enter_context(patch.object(limits, "DNS_WAIT_SECONDS", PATIENCE))
         # A cache that lags by a real second would lag by a virtual hour.
         stack.enter_context(patch.multiple(allowed_clients, LOOK_SECONDS=0, LATE_SECONDS=0))
-        service = Service(directory, policy=f"inet:127.0.0.1:{policy}", deadline=PATIENCE, nameservers=names.address)
+        service = Service(
+            directory, policy=f"inet:127.0.0.1:{policy}", deadline=PATIENCE, nameservers=names.address, dedicated=True
+        )
         stack.enter_context(service).node.greylist.configure({"delay": DELAY, **settings})
         send = stack.enter_context(_connection(policy))
 

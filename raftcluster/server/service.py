@@ -74,12 +74,14 @@ class Service:
         web: str | tuple[str, int] | None = None,
         product: str = PRODUCT,
         notify: bool = False,
+        dedicated: bool = False,
         ready_seconds: float = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
         """`policy` is the policy server's address, None for no server; `deadline` that of its checks. `workers` is the path of the worker
         socket, which `workers_group` (name or id) may open, too. `read_group` may read the status, `change_group` may also change
-        the configuration and the greylist. `web` is the address of the status page and the metrics.
+        the configuration and the greylist. `web` is the address of the status page and the metrics. `dedicated` says that the
+        process only runs this service: malloc and the garbage collector are tuned for it, which slows other work.
         The other arguments are those of `Node.open`. Raises `Rejected`."""
         if policy is not None:
             parse_listen(policy)
@@ -91,6 +93,7 @@ class Service:
         self._worker_server: WorkerServer | None = None
         self._stop: SimpleQueue[bool] = SimpleQueue()
         self._supervisor = Supervisor() if notify else None
+        self._is_dedicated = dedicated
         self._running = ExitStack()
         self._web_address = None if web is None else to_address(web, "web")
         self._web: WebServer | None = None
@@ -99,10 +102,11 @@ class Service:
 
     def __enter__(self) -> Self:
         self._pid = os.getpid()
-        malloc.lean()
         connections = _policy_connections()
         with ExitStack() as starting:
-            starting.enter_context(malloc.rare_collections())
+            if self._is_dedicated:
+                malloc.lean()
+                starting.enter_context(malloc.rare_collections())
             self.node = node = self._open()
             starting.callback(node.close)
             control = ControlServer(node, self._path / CONTROL, self._status)

@@ -59,7 +59,7 @@ def main() -> None:
         cluster.grow()
         third = cluster.coming()
         third.join(cluster.nodes[0])
-        service = Service(third.directory, policy=third.policy, web="127.0.0.1:0", ready_seconds=60)
+        service = Service(third.directory, policy=third.policy, web="127.0.0.1:0", ready_seconds=60, dedicated=True)
         with service, PolicyClient(third.policy) as postfix, ThreadPoolExecutor() as pool:
             web = WebClient(third.directory)
             checks(postfix)  # The join causes work for a while.
