@@ -14,6 +14,7 @@ dropped.
 from __future__ import annotations
 
 import errno
+import inspect
 import logging
 import os
 import re
@@ -27,7 +28,7 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from raftcluster import failpoints, limits
-from raftcluster.errors import RaftclusterError, StorageFailed, StorageFull, Unavailable
+from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, StorageFull, Unavailable
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record
@@ -62,7 +63,8 @@ class LogStore:
 
     def __init__(self, path: Path, *, most_bytes: int = limits.LOG_BYTES) -> None:
         """Open or create. Raises `StorageFailed` for a damaged log, `StorageFull` without space for its first segment,
-        `MissingPrivilege`."""
+        `MissingPrivilege`, and `Refusal` in a process without real threads."""
+        _check_threads()
         self.health: Health = "ok"
         self.on_durable: Callable[[int], None] = lambda ticket: None
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
@@ -439,3 +441,11 @@ def _erase(file: int, start: int, stop: int) -> None:
     middle = min(start + segment.HEAD_BYTES, stop)
     for first, last in ((max(start, stop - 1), stop), (middle, stop), (start, middle)):
         _write_at(file, bytes(last - first), first)
+
+
+def _check_threads() -> None:
+    """A green thread that waits in C code, as the writer and the tick thread do, blocks all others for ever."""
+    if not inspect.isbuiltin(threading.get_ident):
+        library = threading.get_ident.__module__.partition(".")[0]
+        remedy = "open the node in another process with `Service(workers=PATH)`, and use `Worker(PATH)` here"
+        raise Refusal(f"a node needs real threads, which {library} has replaced", subject=library, remedy=remedy)
