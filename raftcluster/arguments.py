@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import inspect
 import math
 import re
 import threading
@@ -139,6 +140,12 @@ def check_deadline(deadline: object) -> None:
     """Raise `Rejected` unless a thread can wait for so many seconds."""
     if not (isinstance(deadline, _NUMBERS) and -_LONGEST_WAIT < deadline < _LONGEST_WAIT):  # This refuses NaN, too.
         raise invalid("deadline", deadline, "give seconds")
+
+
+def check_not_async(name: str, function: object) -> None:
+    """Raise `Rejected` for an `async def`, whose body would never run: a node's threads await nothing. `name` is the parameter's."""
+    if inspect.iscoroutinefunction(function):
+        raise Rejected(f"{name} is an `async def`, and would never be awaited", subject=name, remedy="use `def`")
 
 
 def invalid(name: str, given: object, remedy: str) -> Rejected:

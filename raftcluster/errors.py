@@ -61,6 +61,12 @@ class Refusal(Rejected):
     code = "refused"
 
 
+class Forked(Rejected):
+    """A process has used what belongs to the process from which it was forked."""
+
+    code = "forked"
+
+
 class Damaged(RaftclusterError):
     """`verify` found tables that differ between members, or stored data that cannot be read."""
 

@@ -11,15 +11,19 @@ close their descriptors by number, which could be another file's by then. Nothin
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import Final
+from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
+
+T = TypeVar("T")
 
 _descriptors: Final[dict[int, tuple[int, int]]] = {}
 """Descriptor -> device and inode of its file. Entries are not removed: a number that was reused has another inode."""
 _paths: Final[set[str]] = set()
 """Files whose path begins with one of these are released, too."""
+_listeners: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
 
 
 def release(descriptor: int) -> None:
@@ -40,6 +44,12 @@ def forget_files(paths: Collection[str]) -> None:
     _paths.difference_update(paths)
 
 
+def on_fork(owner: T, listener: Callable[[T], None]) -> None:
+    """Call `listener(owner)` in processes that are forked while `owner` exists. Thread: any."""
+    _register()
+    _listeners[owner] = listener
+
+
 @cache
 def _register() -> None:
     os.register_at_fork(after_in_child=_release)
@@ -55,6 +65,8 @@ def _release() -> None:
         for descriptor in found:
             os.dup2(null, descriptor, inheritable=False)
         os.close(null)
+    for owner, listener in list(_listeners.items()):
+        listener(owner)
 
 
 def _known() -> Iterator[int]:

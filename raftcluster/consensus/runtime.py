@@ -32,6 +32,7 @@ from raftcluster.consensus.witness import Witness
 from raftcluster.errors import (
     SAME_ID,
     DataVersion,
+    Forked,
     FrameError,
     OutcomeUnknown,
     RaftclusterError,
@@ -222,7 +223,7 @@ class Runtime(FieldsInC["Runtime"]):
 
     def _check(self) -> None:
         if os.getpid() != self._pid:
-            raise Rejected(
+            raise Forked(
                 f"this node was opened in process {self._pid} and this is a fork of it",
                 subject="fork",
                 remedy="open the node after forking, or ask it over its worker socket",

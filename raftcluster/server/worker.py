@@ -1,6 +1,6 @@
 """The node's API in a worker process, over the worker socket: the same calls, errors and deadlines.
 
-    worker = Worker("/run/mail-gateway/raftcluster.sock")          # after the fork
+    worker = Worker("/run/mail-gateway/raftcluster.sock")
     verdict = worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     verdict = await worker.greylist.acheck(...)                    # hundreds at once share writes
     for change in worker.config.watch("antispam/"): ...            # continues after a restart of the node
@@ -20,13 +20,13 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NoReturn
 
-from raftcluster import limits
+from raftcluster import forks, limits
 from raftcluster.apis.leases.api import Leases
 from raftcluster.arguments import check_deadline, invalid
 from raftcluster.codec import Value
-from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import Forked, MissingPrivilege, NotRunning, RaftclusterError, Unavailable
 from raftcluster.greylist.api import check_types
 from raftcluster.greylist.decider import CANNOT_DECIDE
 from raftcluster.greylist.verdict import Verdict, undecided
@@ -42,7 +42,7 @@ _CHECK: Final = Call(CHECK)
 
 
 class Worker(NodeApi):
-    """Connects with the first call. In a fork every call raises `Rejected`."""
+    """Connects with the first call, and again in a fork. Leases, streams and functions of `config.apply` stay with the parent."""
 
     greylist: WorkerGreylist
     config: WorkerConfig
@@ -54,13 +54,26 @@ class Worker(NodeApi):
         default until its deadline, for a node that is down."""
         super().__init__(path, timeout)
         self._patience = patience
-        self._pid = 0
         self._connection: NodeConnection | None = None
         self._closed = False
         self._lock = threading.Lock()
         self.greylist = WorkerGreylist(self)
         self.config = WorkerConfig(self)
-        self.lease = Leases(_LeaseHost(self))
+        self._begin_leases()
+        forks.on_fork(self, Worker._on_fork)
+
+    def _begin_leases(self) -> None:
+        self._lease_host = _LeaseHost(self)
+        self.lease = Leases(self._lease_host)
+
+    def _on_fork(self) -> None:
+        """In the child, which has none of the parent's threads."""
+        self._lock = threading.Lock()
+        if self._connection is not None:
+            self._connection = None
+            self._lease_host.detach()
+            self._begin_leases()
+            self.config.on_fork()
 
     @property
     def id(self) -> str:
@@ -116,7 +129,7 @@ class Worker(NodeApi):
         self.lease.close()
         with self._lock:
             self._closed, connection, self._connection = True, self._connection, None
-        if connection is not None and self._pid == os.getpid():
+        if connection is not None:
             connection.close()
             self.config.close()
 
@@ -129,7 +142,7 @@ class Worker(NodeApi):
     # ---- for `NodeClient`
 
     def connection(self) -> NodeConnection:
-        """The worker's connection. Raises `Rejected` in a fork, `Unavailable` after `close`."""
+        """The worker's connection. Raises `Unavailable` after `close`."""
         connection = self._connection
         if connection is None:
             with self._lock:
@@ -137,14 +150,7 @@ class Worker(NodeApi):
                     raise Unavailable("the worker was closed", subject=self.path)
                 if self._connection is None:
                     self._connection = NodeConnection(self.path, reconnects=True, frame_bytes=limits.WORKER_FRAME_BYTES)
-                    self._pid = os.getpid()
                 connection = self._connection
-        if self._pid != os.getpid():
-            raise Rejected(
-                f"this worker was connected in process {self._pid} and this is a fork of it",
-                subject="fork",
-                remedy="make the Worker after forking",
-            )
         return connection
 
     def release(self, connection: NodeConnection) -> None:
@@ -168,6 +174,15 @@ class _LeaseHost:
             worker.submit,
             worker.query,
         )
+
+    def detach(self) -> None:
+        """In a fork, which must not release the parent's leases when it leaves their `with`."""
+
+        def refuse(*_: object, **__: object) -> NoReturn:
+            text = "this lease was made in another process and this is a fork of it"
+            raise Forked(text, subject="fork", remedy="call `worker.lease` after forking")
+
+        self.propose = self.apropose = self.submit = self.query = refuse
 
     @property
     def id(self) -> str:

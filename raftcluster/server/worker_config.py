@@ -6,6 +6,7 @@ import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from raftcluster.aio import twin
@@ -43,7 +44,7 @@ class WorkerConfig(RemoteConfig):
         """See `Config.apply`. It runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged here, and
         are not in `reports`, which has one row per node."""
         check_prefix(prefix)
-        self._client.connection()  # A fork or a closed worker is refused now, not on that thread.
+        self._client.connection()  # A closed worker is refused now, not on that thread.
         self._reconciler.add(prefix, apply)
 
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
@@ -52,6 +53,10 @@ class WorkerConfig(RemoteConfig):
     def close(self) -> None:
         """End the calls of `apply`; `Worker.close` does it."""
         self._reconciler.close()
+
+    def on_fork(self) -> None:
+        """Leave the functions of `apply` to the parent, which has their thread."""
+        self._reconciler = _PollingReconciler(self._client)
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         return int(
@@ -66,7 +71,8 @@ class _PollingReconciler(ConfigReconciler):
     """Asks for the revision at intervals: a watch would take a thread of the node for each worker."""
 
     def __init__(self, client: StreamClient) -> None:
-        super().__init__("worker", self._read_remotely, lambda revision, problem: None)
+        confirm = partial(client.call, "config.revision", consistency="linearizable")
+        super().__init__("worker", self._read_remotely, lambda revision, problem: None, confirm)
         self._client = client
         self._revision: int | None = None
 
@@ -81,4 +87,5 @@ class _PollingReconciler(ConfigReconciler):
             with suppress(RaftclusterError):  # The node is down; its return counts as a change.
                 self._revision = self._client.call("config.revision")
             if self._revision not in (None, before):
+                self._catch_up()  # The node may have restarted.
                 return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -102,7 +103,30 @@ def test_the_oldest_applied_revision_is_reported(config: Config) -> None:
     assert good.seen == [({"a/x": 1}, 1)]
 
 
-def test_a_report_waits_for_a_quorum(host: LocalHost, config: Config) -> None:
+def test_the_first_values_are_those_of_a_quorum(
+    host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config.set("a/x", 1)
+    monkeypatch.setattr(limits, "CONFIG_CATCH_UP_SECONDS", 600.0)
+    query, attempts = host.query, []
+
+    def trailing(machine: str, read: Any, *, consistency: Any = "local", deadline: float = 2.0) -> Any:
+        if consistency == "linearizable":
+            attempts.append(None)
+            if len(attempts) == 1:
+                raise Unavailable("no leader is known")
+            config.set("a/x", 2)
+        return query(machine, read)
+
+    monkeypatch.setattr(host, "query", trailing)
+    world = World()
+    with closing(Config(host, MemoryRows())) as started:
+        started.apply("a/", world)
+        assert eventually(lambda: world.seen) == [({"a/x": 2}, 2)]
+
+
+def test_a_report_waits_for_a_quorum(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CONFIG_CATCH_UP_SECONDS", 0.01)
     config.set("a/x", 1)
     host.failure = Unavailable("no quorum")
     world = World()

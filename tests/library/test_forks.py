@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
@@ -117,6 +118,31 @@ def test_a_fork_that_leaves_the_service_ends_nothing(tmp_path: Path) -> None:
         service.node.config.set("a/b", 1)
         with pytest.raises(raftcluster.StorageRefusal, match="already used"):
             Node.open(path)
+
+
+def test_a_worker_connects_anew_in_a_fork_and_leaves_the_parent_its_lease(tmp_path: Path) -> None:
+    with (
+        Service(created(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
+        Worker(tmp_path / "w.sock", timeout=60) as worker,
+        worker.lease("scan", seconds=600) as lease,
+    ):
+        worker.config.apply("a/", lambda values, revision: None)
+
+        def work() -> None:
+            applied: SimpleQueue[object] = SimpleQueue()
+            with worker.lease("other"):
+                worker.config.set("a/b", 1)
+            worker.config.apply("a/", lambda values, revision: applied.put(values))
+            assert applied.get(timeout=60) == {"a/b": 1}
+            lease.release()
+            worker.close()
+            with pytest.raises(raftcluster.Rejected) as raised:
+                service.node.status()
+            assert raised.value.code == "forked"
+
+        assert in_fork(work) == 0
+        assert worker.config.get("a/b") == 1
+        assert [each.name for each in service.node.lease.list()] == ["scan"]
 
 
 def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:

@@ -266,19 +266,6 @@ def test_arguments_that_are_not_serializable_are_refused_in_the_worker(worker: W
     assert worker.config.keys() == []
 
 
-def test_after_a_fork_every_call_is_refused(worker: Worker) -> None:
-    assert worker.config.keys() == []
-    pid = os.fork()
-    if pid == 0:
-        try:
-            worker.config.keys()
-        except Rejected:
-            os._exit(7)
-        finally:
-            os._exit(1)
-    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
-
-
 # ---- a node that goes and comes back
 
 

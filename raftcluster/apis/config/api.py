@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from typing import Any
 
@@ -76,12 +76,13 @@ class Config:
     """See the module's docstring. Deadlines are in seconds; a change's is `CALL_SECONDS` by default, and one second more for each
     `CONFIG_PART_BYTES` that it sets."""
 
-    def __init__(self, host: Host, local: LocalRows) -> None:
-        """`local` stores the keys below `local/`; `close` closes it."""
-        self._host = host
+    def __init__(self, host: Host, local: LocalRows, members: Callable[[], Container[str]] | None = None) -> None:
+        """`local` stores the keys below `local/`; `close` closes it. `members()` are the ids of the members."""
+        self._host, self._members = host, members
         self._rows = local
         self._typed = TypedSettings(partial(register_schema, host), partial(read_values, host))
-        self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host))
+        confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
+        self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host), confirm)
         self.local = LocalConfig(local)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
@@ -217,13 +218,18 @@ class Config:
         """Call `apply(values, revision)` with all values below `prefix` that apply on this node: at once, and after each change.
 
         It runs on a thread of this node and may get the same values twice. All nodes see its errors in `reports`; it is called
-        again then, after 1 s and at growing intervals.
+        again then, after 1 s and at growing intervals. The first call waits up to `CONFIG_CATCH_UP_SECONDS` for a quorum; without
+        one it gets the values that this node has.
         """
         self._reconciler.add(prefix, apply)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
-        """The progress of each node that has called `apply`."""
-        return self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
+        """The progress of each member that has called `apply`."""
+        found = self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
+        if not found or self._members is None:
+            return found
+        members = self._members()
+        return [each for each in found if each.node_id in members]
 
     areports = twin(reports)
 

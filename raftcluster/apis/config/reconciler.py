@@ -8,9 +8,13 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final, NamedTuple
 
+from raftcluster import limits
+from raftcluster.arguments import check_not_async
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.host import Host
@@ -86,8 +90,11 @@ class _Target:
 class ConfigReconciler:
     """Calls a process's registered functions on one thread, which begins with the first of them. Thread: any."""
 
-    def __init__(self, name: str, read: ReadChanged, report: Callable[[int, str], None]) -> None:
-        self._name, self._read, self._report = name, read, report
+    def __init__(
+        self, name: str, read: ReadChanged, report: Callable[[int, str], None], confirm: Callable[[], object]
+    ) -> None:
+        """`confirm` is a linearizable read."""
+        self._name, self._read, self._report, self._confirm = name, read, report, confirm
         self._lock = threading.Lock()
         self._targets: list[_Target] = []
         self._wake, self._closed = threading.Event(), threading.Event()
@@ -96,6 +103,7 @@ class ConfigReconciler:
 
     def add(self, prefix: str, apply: Apply) -> None:
         """See `Config.apply`."""
+        check_not_async("apply", apply)
         with self._lock:
             if self._thread is None and not self._closed.is_set():
                 name = f"raftcluster-config-{self._name}"
@@ -126,6 +134,7 @@ class ConfigReconciler:
 
     def _run(self) -> None:
         failures = 0
+        self._catch_up()
         while not self._closed.is_set():
             self._wait(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else None)
             self._wake.clear()
@@ -134,8 +143,18 @@ class ConfigReconciler:
             failures = 0 if self._reconcile() else failures + 1
 
     def _wait(self, seconds: float | None) -> None:
-        """Wait for a change, at most `seconds`."""
+        """Wait for a change, at most `seconds`. A worker polls instead."""
         self._wake.wait(seconds)
+
+    def _catch_up(self) -> None:
+        """Wait for a quorum, but not for long. Until it has heard one, a node that has started has the values of its last checkpoint."""
+        end = time.monotonic() + limits.CONFIG_CATCH_UP_SECONDS
+        while time.monotonic() < end:
+            with suppress(RaftclusterError):
+                self._confirm()
+                return
+            if self._closed.wait(limits.HEARTBEAT_SECONDS):
+                return
 
     def _reconcile(self) -> bool:
         """Update and report; True when everything is applied and reported."""

@@ -22,6 +22,7 @@ from functools import partial
 from raftcluster import limits
 from raftcluster.aio import Followers, twin
 from raftcluster.apis.leases.holder import Lease, OnLost
+from raftcluster.arguments import check_not_async
 from raftcluster.host import Consistency, Host
 from raftcluster.machine import ReadTables
 from raftcluster.machines.common import milliseconds
@@ -52,6 +53,7 @@ class Leases:
         last renewal, before another can hold it. Raises `Rejected` for an invalid name or time.
         """
         check_name(name)
+        check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))
         return self._followers.add(Lease(self._host, name, seconds, at_least, wait, on_lost))
 

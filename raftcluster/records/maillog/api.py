@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.apis.config.local_keys import LocalConfig
-from raftcluster.errors import Rejected
+from raftcluster.errors import Forked, Rejected
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.records.maillog import files
@@ -78,7 +78,7 @@ class MailLog:
         if `category` or `action` is empty, or the category is the log's own.
         """
         if os.getpid() != self._pid:
-            raise Rejected(
+            raise Forked(
                 f"this node was opened in process {self._pid} and this is a fork of it",
                 subject="fork",
                 remedy="write over its worker socket",
