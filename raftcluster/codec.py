@@ -27,6 +27,7 @@ Value = Any  # None | bool | int | float | str | bytes | list | dict
 PLAIN = "use None, bool, int, float, str, bytes, lists, and dicts whose keys are no containers"
 """The remedy for a value that cannot be packed, or not unpacked again."""
 
+_SCALARS = frozenset({bytes, str, int, float, bool, type(None)})
 _idle_packers: list[Any] = []
 """A new packer costs more than packing a small value. One that is in use is not here, so no two threads share it."""
 
@@ -98,6 +99,15 @@ def is_readable(packed: bytes) -> bool:
     except FrameError:
         return False
     return True
+
+
+def plain_copy(value: Value) -> Value:
+    """`value` as another node would receive it: it shares nothing that can change, and tuples are lists. A value that cannot be
+    sent is returned as it is."""
+    if type(value) not in _SCALARS:
+        with suppress(Exception):  # A caller's object may raise anything.
+            return unpack(pack(value))
+    return value
 
 
 def unpack_rows(data: bytes, *, most: int) -> tuple[str, list[tuple[bytes, bytes]]]:

@@ -1,7 +1,7 @@
 """The protocol of a replicated state machine. An implementation has these duties:
 
 1. `apply` is **deterministic**: it depends on its tables, the command and the cluster time alone -- no clock, random number,
-   IO, environment, or iteration over a set. Every node calls it with the same sequence of commands.
+   IO, environment, attribute that changes, or iteration over a set. Every node calls it with the same sequence of commands.
 2. `apply` changes its tables and nothing else. Effects on files, links or mail are the work of a reconciler, which compares the
    tables with reality afterwards.
 3. `apply` rejects a command by raising :class:`raftcluster.errors.Rejected`: its writes are undone, and the caller gets the
@@ -70,7 +70,7 @@ class StateMachine(Protocol):
         """
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Optional: do bounded background work, such as expiry. Called once after the commands of each log entry."""
+        """Optional: do bounded background work, such as expiry. Called after the commands of each log entry, so not while idle."""
 
 
 @runtime_checkable

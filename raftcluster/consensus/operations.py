@@ -12,6 +12,7 @@ The leader joins packed operations without reading them, so a malformed one affe
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Sequence
 from itertools import chain
@@ -32,6 +33,8 @@ TEXT_BYTES = (100, 1_200, 400, 800)
 DEPTH = 512
 """Greatest nesting of an operation."""
 
+_KEY_TYPE = re.compile(r"a key of ([^\W\d]\w*) bytes in ('\w+')")
+"""The stored rejection of a write whose key is not bytes. It must equal that of released nodes; callers get a clear one."""
 _CONTAINER_TYPES = (list, dict)
 _CONTAINERS = frozenset(_CONTAINER_TYPES)
 
@@ -157,13 +160,16 @@ def error_of(result: Result) -> RaftclusterError | None:
         return None
     if kind == REJECTED:
         _, code, message, subject, remedy = result
+        if found := _KEY_TYPE.fullmatch(str(message)):
+            message, remedy = f"a key in {found[2]} is {found[1]}, not bytes", "encode it"
         error = Rejected(message, subject=subject, remedy=remedy)
         error.code = code
         return error
     if kind == FAILED:
-        return Rejected(
-            f"the state machine failed: {result[1]}", subject="state machine", remedy="this is a defect of the machine"
-        )
+        remedy = "this is a defect of the machine: see the node's log"
+        error = Rejected(f"the state machine failed: {result[1]}", subject="state machine", remedy=remedy)
+        error.code = "machine-failed"
+        return error
     if kind == UNREADABLE:
         text = "the command was applied, but its result is no plain value and cannot be kept"
         lost = OutcomeUnknown(text, subject="result", remedy=f"do not repeat it; in the results of `apply`, {PLAIN}")

@@ -13,7 +13,7 @@ import inspect
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from raftcluster.arguments import invalid
+from raftcluster.arguments import check_not_async, invalid
 from raftcluster.codec import Value, unpack
 from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import Ring
@@ -51,6 +51,8 @@ class MachineSet:
                 )
             for table in machine.tables:
                 check_table(f"{machine.name}.{table}")
+            for method in ("apply", "tick"):
+                check_not_async(f"{machine.name}.{method}", getattr(machine, method, None))
 
     def running(self, enabled: Collection[str] = ()) -> list[StateMachine]:
         """The machines that apply entries, in the order of their ticks."""

@@ -14,7 +14,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from random import Random
 from typing import Any, TypedDict, TypeVar, Unpack
@@ -25,9 +25,9 @@ from raftcluster.apis.config.api import Config
 from raftcluster.apis.leases.api import Leases
 from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
-from raftcluster.arguments import to_names
+from raftcluster.arguments import check_not_async, invalid, to_names
 from raftcluster.background import Background
-from raftcluster.codec import Value
+from raftcluster.codec import Value, plain_copy
 from raftcluster.consensus import messages, snapshots
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
@@ -77,6 +77,7 @@ from raftcluster.node.lab import LabSetting
 from raftcluster.node.mail_logs import MailLogs
 from raftcluster.node.overview import Overview
 from raftcluster.node.report_process import make_report
+from raftcluster.node.scoped_tables import run_scoped
 from raftcluster.node.status import match_indexes, member_row, node_status
 from raftcluster.node.voters import EngineVoters
 from raftcluster.records.events.log import EventLog
@@ -246,7 +247,8 @@ class Node:
             # The APIs over the replicated tables. What only this node knows is in `local`.
             local = LocalStore(directory.local)
             self.notifications, self.quarantine = Notifications(host), Quarantine(host)
-            self.config, self.lease = Config(host, local), Leases(host)
+            self.config = Config(host, local, lambda: {each.node_id for each in self.members.list()})
+            self.lease = Leases(host)
             self.maillog = self._own(MailLog(directory.maillog, self.config.local, facts))
             self.activity = Activity()
             gate = FeatureGate(self._replica.applier.tables("cluster"))
@@ -404,12 +406,17 @@ class Node:
         `product` is "name/version" of what embeds it; nodes of another name do not form one cluster. `machines` are state
         machines of the embedder, all that the directory was run with before; `features` those that this version of it supports (see `membership.features`). With `ready_seconds=0` it returns at once, also without a quorum.
 
+        A node that has just joined also waits until it votes; if that takes long, it logs a warning and returns as a learner.
+
         Raises `Refusal` and its kinds when the environment does not allow it, `Unavailable` when there is no leader within
         `ready_seconds`; then nothing is left running.
         """
         node = cls(path, product=product, **settings)
+        end = time.monotonic() + ready_seconds
         try:
             node.wait_ready(ready_seconds)
+            if ready_seconds > 0:
+                node._wait_for_promotion(min(end, time.monotonic() + limits.PROMOTION_SECONDS))
         except BaseException:
             node.close()
             raise
@@ -438,6 +445,15 @@ class Node:
                         remedy="start a majority of the members, or open with ready_seconds=0",
                     ) from error
                 self._role_changed.wait(min(0.05, max(0.0, end - time.monotonic())))
+
+    def _wait_for_promotion(self, end: float) -> None:
+        """Until a new member votes, the cluster tolerates fewer failures than its embedder counts on."""
+        with suppress(RaftclusterError):  # It was ready; the next call tells what has happened since.
+            while self.members.get(self.id).role == "learner":
+                if time.monotonic() >= end:
+                    log.warning("%s does not vote yet: see `raftcluster status` before you stop a member", self.name)
+                    return
+                self._rest(0.02)
 
     def _wait_for_defaults(self, view: ClusterView) -> None:
         """Give the reconciler of a cluster of one the time to enable the default features before the first check."""
@@ -517,14 +533,17 @@ class Node:
     def propose(
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
-        """Have `command` applied by `machine` on every node; the result of its `apply`. Waits at most `deadline` seconds."""
-        return self._runtime.propose(machine, command, id=id, deadline=deadline)
+        """Have `command` applied by `machine` on every node; the result of its `apply`. Waits at most `deadline` seconds.
+
+        The command is copied at the call. The result is a copy of plain values, as it is for a retry or a worker.
+        """
+        return plain_copy(self._runtime.propose(machine, plain_copy(command), id=id, deadline=deadline))
 
     async def apropose(
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """`propose` from asyncio."""
-        return await self._runtime.apropose(machine, command, id=id, deadline=deadline)
+        return plain_copy(await self._runtime.apropose(machine, plain_copy(command), id=id, deadline=deadline))
 
     def submit(
         self,
@@ -536,7 +555,11 @@ class Node:
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
         """`propose` without waiting: calls `callback(value, error)` on the tick thread; it must not block."""
-        self._runtime.submit(machine, command, callback, id=id, deadline=deadline)
+
+        def on_result(value: Value, error: RaftclusterError | None) -> None:
+            callback(plain_copy(value), error)
+
+        self._runtime.submit(machine, plain_copy(command), on_result, id=id, deadline=deadline)
 
     def query(
         self,
@@ -553,7 +576,7 @@ class Node:
         """
         if machine in self._machines.embedded:
             read = partial(self._machines.watch.run, machine, "query", read)
-        return self._runtime.query(machine, read, consistency=consistency, deadline=deadline)
+        return self._runtime.query(machine, partial(run_scoped, read), consistency=consistency, deadline=deadline)
 
     aquery = twin(query)
 
@@ -563,6 +586,9 @@ class Node:
 
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
         """Call `callback(index)` on the tick thread after each entry with a command for `machine`; it must only signal."""
+        if machine not in (names := [each.name for each in self._machines.latest]):
+            raise invalid("machine", machine, f"give one of {', '.join(sorted(names))}")
+        check_not_async("callback", callback)
         self._runtime.on_apply(machine, callback)
 
     # ---- leadership, status

@@ -2,7 +2,8 @@
 
 A function cannot be sent to the node, but its reads can. It runs in the client's process on the rows that are known there. When it needs
 another row it is stopped, the node reads all rows that it has needed so far between two log entries, and it runs again. Its result is
-therefore consistent, as in the node's process. It runs once more than it needs rows, and must only read.
+therefore consistent, as in the node's process. It runs once more than it needs rows, and must only read. All runs get the time
+of the first: a function that derives its keys from the time would never end otherwise.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TypeVar
 from raftcluster import limits
 from raftcluster.codec import Value
 from raftcluster.machine import ReadTables
+from raftcluster.node.scoped_tables import run_scoped
 
 T = TypeVar("T")
 Read = tuple[Value, ...]
@@ -46,9 +48,10 @@ class _Rows:
 def run_query(read: Callable[[ReadTables, int], T], rows: Callable[[list[Read]], tuple[int, list[Value]]]) -> T:
     """The result of `read(tables, cluster_time_ms)`. `rows(reads)` returns the cluster time and the result of each read at the node."""
     wanted: list[Read] = []
+    now, found = rows(wanted)
     while True:
-        now, found = rows(wanted)
         try:
-            return read(_Rows(dict(zip(wanted, found, strict=True))), now)
+            return run_scoped(read, _Rows(dict(zip(wanted, found, strict=True))), now)
         except _Unread as unread:
             wanted.append(unread.args[0])
+        _, found = rows(wanted)

@@ -88,3 +88,5 @@ def test_all_nodes_see_that_a_node_cannot_apply_the_configuration(tmp_path: Path
         eventually(lambda: states() == [{("mx0", 2, ""), ("mx1", 1, why), ("mx2", 2, "")}] * 3)
         cluster.nodes[2].config.set("mail/limit", 7)
         eventually(lambda: states() == [{("mx0", 3, ""), ("mx1", 3, ""), ("mx2", 3, "")}] * 3)
+        cluster.nodes[0].members.remove("mx1")
+        eventually(lambda: {each.node for each in cluster.nodes[0].config.reports()} == {"mx0", "mx2"})

@@ -114,6 +114,13 @@ def test_the_limit_is_per_user_and_hour(limits: Any) -> None:
     assert len(host.tables["limits"].rows["counts"]) == 1, "the last hour's rows are removed"
 
 
+def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
+    host, names = LocalHost([limits()]), {"Node": Node}
+    host.entry("limits", [["take", f"user{number}", 1, 100] for number in range(1_100)])
+    run(program("def count(").partition("\nrows = ")[0], names)
+    assert names["count"](host) == 1_100
+
+
 def test_the_limit_is_one_for_three_nodes(tmp_path: Path, limits: Any) -> None:
     limits.apply.__globals__["HOUR"] *= 10**6  # no hour ends during the test
     with Cluster(tmp_path, 3, lambda: [limits()]) as cluster:

@@ -117,10 +117,10 @@ def test_commands_that_travel_together_succeed_and_fail_apart(cluster: Cluster) 
     ]
     assert ask([1, "fail", object(), "x" * 2**19, "unpackable", b"bytes"]) == [
         1,
-        "rejected",
+        "machine-failed",
         "value",
         "too-large",
-        "rejected",
+        "machine-failed",
         b"bytes",
     ]
 
