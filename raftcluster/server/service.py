@@ -39,11 +39,15 @@ class _Added(OptionalStatus, total=False):
     """The node's, and those of the policy server."""
 
 
-def _policy_connections() -> int:
-    """Raise this process's limit of open files as far as it may. Returns the number of them that Postfix may take."""
+def _raise_file_limit() -> None:
+    """Raise this process's limit of open files as far as it may."""
     files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    files = max(files, min(hard, limits.OPEN_FILES))
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, min(hard, limits.OPEN_FILES)), hard))
+
+
+def _policy_connections() -> int:
+    """The number of open files that Postfix may take."""
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     connections = min(limits.POLICY_CONNECTIONS, max(files - limits.RESERVED_FILES, files // 2))
     if connections < limits.POLICY_CONNECTIONS:
         log.warning(
@@ -81,7 +85,7 @@ class Service:
         """`policy` is the policy server's address, None for no server; `deadline` that of its checks. `workers` is the path of the worker
         socket, which `workers_group` (name or id) may open, too. `read_group` may read the status, `change_group` may also change
         the configuration and the greylist. `web` is the address of the status page and the metrics. `dedicated` says that the
-        process only runs this service: malloc and the garbage collector are tuned for it, which slows other work.
+        process only runs this service: malloc, the garbage collector and the limit of open files are set for it.
         The other arguments are those of `Node.open`. Raises `Rejected`."""
         if policy is not None:
             parse_listen(policy)
@@ -102,9 +106,9 @@ class Service:
 
     def __enter__(self) -> Self:
         self._pid = os.getpid()
-        connections = _policy_connections()
         with ExitStack() as starting:
             if self._is_dedicated:
+                _raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
             self.node = node = self._open()
@@ -127,7 +131,9 @@ class Service:
                 starting.callback(serving.close)
             if self._listen is not None and not node.is_arbiter:
                 self._wait_ready()
-                server = PolicyServer(node.greylist, self._listen, deadline=self._deadline, connections=connections)
+                server = PolicyServer(
+                    node.greylist, self._listen, deadline=self._deadline, connections=_policy_connections()
+                )
                 server.start()
                 starting.callback(server.close)
                 self._policy = server

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import resource
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -126,9 +127,11 @@ def test_only_a_dedicated_service_tunes_its_process(
 ) -> None:
     tuned: list[None] = []
     monkeypatch.setattr(malloc, "lean", lambda: tuned.append(None))
+    monkeypatch.setattr(resource, "setrlimit", lambda *_: tuned.append(None))
     threshold, frozen = gc.get_threshold(), gc.get_freeze_count()
     with Service(founded(tmp_path / "n"), policy=None, **settings):
-        assert (gc.get_threshold() != threshold) == (gc.get_freeze_count() > frozen) == bool(tuned) == bool(settings)
+        assert (gc.get_threshold() != threshold) == (gc.get_freeze_count() > frozen) == bool(settings)
+    assert len(tuned) == 2 * len(settings)
 
 
 def test_green_threads_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
