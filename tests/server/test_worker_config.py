@@ -21,9 +21,9 @@ from tests.support.local_node import LocalNode
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 NODE_ONLY = {
-    "config": set(),
+    "config": {"troubles"},
     "config.local": {"guard", "values"},
-    "greylist": {"close"},
+    "greylist": {"close", "troubles"},
     "greylist.lists": {"refresh", "rule", "ruling"},
     "greylist.records": set(),
     "lease": set(),

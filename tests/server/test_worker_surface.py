@@ -18,9 +18,9 @@ from raftcluster.server.worker import WorkerGreylist
 @pytest.mark.parametrize(
     ("local", "remote", "with_types_or_callbacks", "internal"),
     [
-        (Config, api.RemoteConfig, "register aregister load aload apply", "close"),
+        (Config, api.RemoteConfig, "register aregister load aload apply", "close troubles"),
         (LocalConfig, api.RemoteLocal, "guard", "values"),
-        (Greylist, WorkerGreylist, "", "close known_settings"),
+        (Greylist, WorkerGreylist, "", "close known_settings troubles"),
         (GreylistLists, api.RemoteLists, "", "due refresh rule ruling"),
         (Records, api.RemoteRecords, "", ""),
         (Notifications, api.RemoteNotifications, "", "close"),
