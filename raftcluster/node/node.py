@@ -661,9 +661,12 @@ class Node:
         }
 
     def _troubles(self) -> dict[str, str]:
-        """The alarms of the node's parts: code -> text. Tick thread, so none of them may wait."""
-        alarms = self._alarms | self._exclusions.alarms()
-        if self.greylist.settings().training:
+        """The alarms of the node's parts: code -> text. None of them may wait for the disk."""
+        exclusions, settings = self._runtime.call(
+            lambda _: (self._exclusions.alarms(), self.greylist.settings()), deadline=limits.DOWN_SECONDS
+        )
+        alarms = self._alarms | exclusions
+        if settings.training:
             alarms["training"] = TRAINING
         for troubles in (
             self._reconciler.troubles,

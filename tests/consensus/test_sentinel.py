@@ -67,7 +67,7 @@ def test_under_load_equal_nodes_stay_and_a_leader_that_applies_differently_is_ex
             compare(cluster, 15)
         assert "differ" not in events(cluster, 0, 1, 2)
         leader = cluster.leader()
-        cluster.nodes[leader]._replica.applier._machines["own"][0].odd = True
+        cluster.nodes[leader]._machines.latest[-1].odd = True
         cluster.nodes[leader].propose("own", "row", deadline=SECONDS)
         assert_excluded(cluster, leader)
 

@@ -32,7 +32,7 @@ class NodeSampler:
         activity: Activity,
         troubles: Callable[[], Mapping[str, str]],
     ) -> None:
-        """`troubles` returns the alarms of the node's parts, on the tick thread."""
+        """`troubles` returns the alarms of the node's parts."""
         self._host, self._witness, self._mesh, self._troubles = host, witness, mesh, troubles
         self._disk, self._activity = disk, activity
         self._view: ClusterView | None = None
@@ -48,7 +48,7 @@ class NodeSampler:
                 end = min(validity(pem)[1] for pem in view.active.certificates.values())
                 self._expiry = (view.active.number, end.timestamp())
             sample = replace(sample, certificate_days=self._expiry[1] // 86_400 - time.time() // 86_400)
-        return replace(sample, disk=self._disk.space, checks=self._activity.decided())
+        return replace(sample, troubles=self._troubles(), disk=self._disk.space, checks=self._activity.decided())
 
     def look_up(self) -> None:
         """Resolve the peers' host names: a link that is up hides a name that is gone. Blocks while name servers answer."""
@@ -78,7 +78,6 @@ class NodeSampler:
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
             unresolved=self._unresolved,
-            troubles=self._troubles(),
             disk_wait=max(self._disk.waiting(), replica.journal.waiting() if replica.health == "ok" else 0.0),
             commit_index=replica.engine.commit_index,
             indexes={**match_indexes(replica), replica.me: replica.engine.applied},
