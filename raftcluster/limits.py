@@ -189,7 +189,8 @@ DNS_PROBES: Final = 3  # that fail in a row: the name server or block list does 
 DNS_PROBE_SECONDS: Final = 5.0  # at least, between two tests of the name servers
 DNSBL_TEST_SECONDS: Final = 60.0  # between two tests of a block list
 DNS_SILENT_WAIT_SECONDS: Final = 0.02  # of a check while no name server works: enough for the cache
-DNS_ANSWER_PARTS: Final = 1_000  # labels and strings, some 300 TXT records; a larger answer counts as empty
+DNS_ANSWER_RECORDS: Final = 256  # a larger answer counts as none
+DNS_ANSWER_PARTS: Final = 1_000  # labels and strings of all its records, likewise
 DNS_QUERY_SECONDS: Final = 5.0  # of one question; one that has failed is not repeated for as long
 DNS_LOOKUPS: Final = (
     100  # checks whose look-ups hold sockets, before and after a deferral each; further ones go without
@@ -200,10 +201,10 @@ DNS_ABSENT_SECONDS: Final = 300.0  # at most, for which a name is believed to ha
 SPF_SECONDS: Final = 20.0  # of one evaluation (RFC 7208, 4.6.4)
 # Of all records of one evaluation, because each costs time; beyond them the result is permerror:
 SPF_QUESTIONS: Final = 24  # ten terms, one of them an `mx` of ten hosts, and the client's names
-SPF_NETWORKS: Final = 600  # terms of any kind, addresses, and labels of mail hosts
+SPF_NETWORKS: Final = 600  # terms of any kind, addresses, labels of mail hosts, TXT records and each 200 bytes of them
 SPF_TERMS: Final = 64  # besides the networks that do not have the client
 SPF_TERM_BYTES: Final = 1_500  # of these
-SPF_MACROS: Final = 16  # each may expand to a whole address
+SPF_MACROS: Final = 12  # each may expand to a whole address
 SPF_CLIENT_NAMES: Final = 2  # for `ptr`; further ones are ignored, because the client chooses them
 
 # --- the greylist's lists

@@ -369,7 +369,7 @@ def test_the_largest_records_in_use_are_within_the_limits(server: NameServer, gr
     server.spf("shop.example", " ".join(f"include:_netblocks{each}.provider.example" for each in range(9)) + " mx -all")
     for each in range(9):
         server.spf(
-            f"_netblocks{each}.provider.example", " ".join(f"ip4:10.{each}.{n}.0/24" for n in range(60)) + " ~all"
+            f"_netblocks{each}.provider.example", " ".join(f"ip4:10.{each}.{n}.0/24" for n in range(50)) + " ~all"
         )
     others = (f"verification={number:060}" for number in range(200))  # too large for UDP
     server.add("big.example", "TXT", '"v=spf1 ip4:192.0.2.7 -all"', *others)
@@ -378,6 +378,16 @@ def test_the_largest_records_in_use_are_within_the_limits(server: NameServer, gr
         "fail",
         "pass",
     ]
+
+
+@pytest.mark.parametrize(("kind", "count"), [("A", 300), ("TXT", 250)])
+def test_large_answers_end_an_evaluation(server: NameServer, greylist: Greylist, kind: str, count: int) -> None:
+    term, first = ("a", "10.9.9.9") if kind == "A" else ("include", '"v=spf1"')
+    server.spf("shop.example", " ".join(f"{term}:{each}.shop.example" for each in "abcde"))
+    for each in "abc":
+        server.add(f"{each}.shop.example", kind, first, *(f"10.0.{n // 256}.{n % 256}" for n in range(count)))
+    assert greylist.explain(**MAIL)["spf"] in ("temperror", "permerror")
+    assert "d.shop.example" not in server.asked
 
 
 def test_a_forger_gains_nothing_by_its_own_names(server: NameServer, greylist: Greylist) -> None:

@@ -15,7 +15,7 @@ from raftcluster.greylist.lookups.nameservers import Nameservers, Server
 from raftcluster.greylist.lookups.wire import DnsAnswer, is_truncated, to_answer, to_question
 
 Texts = list[str] | None
-"""Records as text: empty if there are none, None if no server has answered."""
+"""Records as text: empty if there are none, None without a usable answer."""
 
 
 class CachingResolver:

@@ -46,6 +46,7 @@ class _Transport(spftrace.BaseResolver):
         if texts is None:
             return "SERVFAIL", []
         if rtype == "TXT":
+            self._networks += len(texts) + sum(map(len, texts)) // 200
             return "NOERROR", [self._shortened(each) for each in _spf_records(texts)[:2]]
         if rtype == "PTR":
             return "NOERROR", texts[: limits.SPF_CLIENT_NAMES]

@@ -27,8 +27,8 @@ _EDNS: Final = b"\0" + _RECORD.pack(_OPT, UDP_BYTES, 0, 0)
 class DnsAnswer(NamedTuple):
     """A server's records for one question."""
 
-    texts: list[str]
-    """Addresses, names, or the joined strings of TXT. Empty if there are none, or too many to read."""
+    texts: list[str] | None
+    """Addresses, names, or the joined strings of TXT. Empty if there are none; None if there are too many to read."""
     lifetime: float
 
 
@@ -57,13 +57,13 @@ def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
     try:
         return _Reader(message).answer(start, int.from_bytes(question[start - 4 : start - 2]), answers, authorities)
     except OverflowError:
-        return DnsAnswer([], limits.DNS_ABSENT_SECONDS)
+        return DnsAnswer(None, limits.DNS_ABSENT_SECONDS)
     except (struct.error, IndexError, ValueError):
         return None
 
 
 class _Reader:
-    """Raises `OverflowError` after `DNS_ANSWER_PARTS` labels and strings."""
+    """Raises `OverflowError` beyond `DNS_ANSWER_RECORDS` and `DNS_ANSWER_PARTS`."""
 
     def __init__(self, message: bytes) -> None:
         self._message = message
@@ -71,6 +71,8 @@ class _Reader:
 
     def answer(self, at: int, wanted: int, answers: int, authorities: int) -> DnsAnswer:
         """The server has followed aliases, so the owners of the records do not matter."""
+        if answers + authorities > limits.DNS_ANSWER_RECORDS:
+            raise OverflowError
         message, texts, lifetime = self._message, list[str](), limits.DNS_CACHE_SECONDS
         for number in range(answers + authorities):
             if number == answers and texts:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Any, Final
 
+from raftcluster import limits
 from raftcluster.greylist.lookups import spf, wire
 from tests.fuzz import bounds
 from tests.fuzz.source import Source
@@ -15,7 +16,7 @@ from tests.fuzz.source import Source
 TERMS: Final = (
     *"a:N.x.example mx:N.x.example mx/N ptr exists:%{p}.N.example include:N.x.example redirect=N.x.example exp=x.example".split(),
     *"ip4:10.0.0.N ip6:2001:db9::N/127 ip4:192.0.2.7/N -ip4:N x=N ?all a:%{H}%{h}%{S}%{lr-}.example".split(),
-    "a:" + "%{h}" * 16,
+    "a:" + "%{H}" * limits.SPF_MACROS,
     "a:x." + "a" * 240 + "-N",
     "a:" + "a." * 120 + "xN",
 )
