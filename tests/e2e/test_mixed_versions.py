@@ -4,23 +4,31 @@ release is installed from the history of the checkout."""
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from uuid import UUID
 
 import pytest
 
+from raftcluster import Node
 from raftcluster.feature_gate import FEATURE_OF
 from raftcluster.host import PRODUCT
 from raftcluster.machines.greylist.settings import ANY_DELAY
+from raftcluster.membership.address_change import readdress
+from raftcluster.membership.joining import join
+from raftcluster.transport.connect import NoReverseLink
 from tests.released import member, replicated
 from tests.released.member import SECONDS
 from tests.released.releases import RELEASES, environment, install
 from tests.support.checkout import ROOT
 from tests.support.children import Child
+from tests.support.clusters import joined
 from tests.support.helpers import eventually, free_ports
 
 MARKS = (f"mark{n}" for n in count())
@@ -194,3 +202,28 @@ def test_a_released_cluster_is_upgraded_node_by_node(
     assert set(verdicts) == {"defer"} and [node.do("counted") for node in nodes] == [len(verdicts)] * 3
     mx1.do("call", "greylist.configure", {"delay": 5})
     mx2.do("verify")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once_upgraded(
+    release: str, nodes: list[Process], tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mx1, mx2, elsewhere = nodes
+    mx1.launch(install(release, tmp_path_factory.mktemp("released")))
+    mx1.do("init")
+    mx1.do("open")
+    monkeypatch.setattr(join, "uuid", SimpleNamespace(uuid4=lambda: UUID(int=1)))
+    token, place = mx1.do("call", "members.invite", mx2.name), ("127.0.0.1", mx2.port)
+    joined(mx2.path, address=("127.0.0.1", mx1.port), token=token, node=mx2.name, listen=place)
+    eventually(lambda: mx1.do("is_renewed"), SECONDS, "the joiner's certificate is in force")
+    readdress(mx2.path, listen=("127.0.0.1", elsewhere.port), advertise=place)  # Nobody can dial it.
+    declined: list[None] = []
+    monkeypatch.setattr(NoReverseLink, "__init__", lambda _: declined.append(None))
+    with Node.open(mx2.path, ready_seconds=0, nameservers="none") as hidden:
+        eventually(lambda: len(declined) >= 3, SECONDS, "it has dialled")
+        assert not hidden.mesh.links() and not hidden.mesh.refusals
+        assert not re.findall("(?:WARNING|ERROR):raftcluster.(?:transport|cluster).*", mx1.children[-1].log.read_text())
+        mx1.stop()
+        mx1.launch(ROOT)
+        mx1.do("open")
+        mx1.wait_for_voters(2)

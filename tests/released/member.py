@@ -102,6 +102,9 @@ class Member:
         roles = [each.role for each in self.node.members.list()]
         return roles == ["voter"] * count and self.node.certs.show().pending is None
 
+    def is_renewed(self) -> bool:
+        return self.node.certs.show().pending is None
+
     def rotate(self) -> None:
         self.node.certs.wait(self.node.certs.rotate())
 
