@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from raftcluster import limits
 from raftcluster.codec import Value
-from raftcluster.errors import LinkRefused, RaftclusterError, Unavailable
+from raftcluster.errors import Excluded, RaftclusterError, Unavailable
 from raftcluster.transport import connect, frames, handshake, sockets
 from raftcluster.transport.acceptor import Acceptor, Handlers
 from raftcluster.transport.link import READ_BYTES, Link
@@ -62,7 +62,7 @@ class Mesh:
         self._seed = seed if seed is not None else int.from_bytes(os.urandom(4), "big")
         self._log = RefusalLog()
         self._acceptor = Acceptor(self._trust, self._log, self._on_link, self._check_instance)
-        self._cloned: LinkRefused | None = None
+        self._cloned: Excluded | None = None
         """The refusal by which this node has learnt that it is a copy."""
         self._lock = threading.Lock()  # of _reconnectors, _listener, _closed
         self._listener: Listener | None = None
@@ -353,7 +353,7 @@ class Mesh:
         except Refused as refused:
             # A copy that went on dialling would take the place of the original when that next loses a link.
             if refused.reason == "clone" and not self._links:
-                self._cloned = LinkRefused(refused.message, subject=peer, remedy=refused.remedy)
+                self._cloned = Excluded(refused.message, subject=peer, remedy=refused.remedy)
                 self.wake()
             raise
 

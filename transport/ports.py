@@ -169,7 +169,7 @@ class Links(Protocol):
     def poll(self, timeout: float) -> list[Event]:
         """Write queued messages, wait up to `timeout` seconds for events, and return them in order.
 
-        Raises `LinkRefused` once a member has refused this node, which has no link, as a copy of a running one.
+        Raises `Excluded` once a member has refused this node, which has no link, as a copy of a running one.
         """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:

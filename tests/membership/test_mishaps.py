@@ -16,7 +16,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Node
-from raftcluster.errors import LinkRefused, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import Excluded, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
 from raftcluster.membership import decisions, recovery_statement
 from raftcluster.membership.address_change import readdress
 from raftcluster.membership.joining import admission
@@ -95,7 +95,7 @@ def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
         readdress(tmp_path / "copy", listen=("127.0.0.4", free_ports(1)[0]))
         with Node.open(tmp_path / "copy", ready_seconds=0) as copy:
             failure = eventually(lambda: copy.failure, SECONDS, "the copy stops")
-        assert isinstance(failure, LinkRefused) and "a copy of its data directory at 127.0.0.4" in failure.message
+        assert isinstance(failure, Excluded) and "a copy of its data directory at 127.0.0.4" in failure.message
         original.config.set("after", "its end")
         assert original.failure is None and original.members.get(original.name).host == HERE
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftcluster import limits
-from raftcluster.errors import AddressInUse, FrameError, LinkRefused, MissingPrivilege, Unavailable
+from raftcluster.errors import AddressInUse, Excluded, FrameError, LinkRefused, MissingPrivilege, Unavailable
 from raftcluster.transport import certificates, connect, handshake, sockets
 from raftcluster.transport.acceptor import Handlers
 from raftcluster.transport.mesh import Mesh
@@ -277,7 +277,7 @@ def test_a_copy_is_refused_and_the_original_stays_linked(
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
     copy = nodes.turned["copy"] = Turned(Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT))
     copy.mesh.configure(members)
-    with pytest.raises(LinkRefused, match=rf"{copied} runs at 127\.0\.0\.1 already, and a copy .* at 127\.0\.0\.4"):
+    with pytest.raises(Excluded, match=rf"{copied} runs at 127\.0\.0\.1 already, and a copy .* at 127\.0\.0\.4"):
         until(lambda: False, "the copy stops", a, b, copy)
     assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
 
