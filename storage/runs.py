@@ -9,7 +9,8 @@ into *runs*, small trees whose pages its keys share, and is moved into the table
 
 Bursts go into the newest run of a generation. A generation that is full is swept: slices of its keys, in order, are merged into the
 table, each in a transaction of its own; then its runs are emptied and used again. The newest version of a row is in the newest run that
-has its key, else in the table. That holds however far a sweep has come, because swept rows stay in their runs until the end.
+has its key, else in the table. That holds however far a sweep has come, because a swept row stays in its runs until the end,
+or leaves all of them at once. The latter costs writes but frees pages for the table, so an idle store does it.
 
 Most reads look into one run or none: each generation has a Bloom filter, and `slots`, which give the newest run that may hold a key.
 
@@ -345,9 +346,11 @@ def sweep(
     table: str,
     generation: RunGeneration,
     keys: int,
+    *,
+    drain: bool = False,
 ) -> tuple[RunGeneration | None, int]:
     """Move the next slice of about `keys` keys into the table. Returns the rest of the generation, None at its end, and the number
-    of moved keys."""
+    of moved keys. With `drain` they are deleted from the runs."""
     start = generation.position
     sources = [
         rows_from(transaction, handles[run], start or b"\0", behind=start is not None) for run in generation.runs
@@ -362,4 +365,8 @@ def sweep(
     if not found:
         return None, 0
     put_rows(transaction, handles[table], found)
+    for run in generation.runs if drain else ():
+        cursor = transaction.cursor(handles[run])
+        while cursor.set_range(found[0][0]) and cursor.key() <= found[-1][0]:
+            cursor.delete()
     return replace(generation, full=True, position=found[-1][0]), len(found)

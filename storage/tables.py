@@ -333,7 +333,7 @@ class LmdbTableStore:
                 return self._queue.get(timeout=REST_SECONDS)
             except Empty:
                 if time.monotonic() - self._last_burst > QUIET_SECONDS:
-                    self._sweep(self._bounds.slice_keys // REST_SHARE, only_due=False)
+                    self._sweep(self._bounds.slice_keys // REST_SHARE, only_due=False, drain=True)
         return self._queue.get()
 
     def _checkpoint(self, unit: Unit, done: _Done) -> bool:
@@ -411,7 +411,7 @@ class LmdbTableStore:
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 
-    def _sweep(self, keys: int, *, only_due: bool) -> int:
+    def _sweep(self, keys: int, *, only_due: bool, drain: bool = False) -> int:
         """Move a slice of about `keys` keys from runs into their table. Returns the number of keys, at least 1, or 0 when there is
         nothing to move or no space."""
         generations = dict(self._state.generations)
@@ -424,7 +424,7 @@ class LmdbTableStore:
                 state = self._state
                 row = state.row
                 with self._env.write() as transaction:
-                    left, moved = runs.sweep(transaction, state.handles, table, oldest, keys)
+                    left, moved = runs.sweep(transaction, state.handles, table, oldest, keys, drain=drain)
                     generations[table] = (*([left] if left else []), *newer)
                     if left is None:
                         for run in oldest.runs:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import lmdb
 import pytest
@@ -346,14 +347,40 @@ def test_a_slice_is_full_also_when_the_runs_were_written_in_key_order(tmp_path: 
         assert all(200 < each < 300 for each in slices[:-2]), slices
 
 
-def test_sweeps_reuse_pages_when_the_view_is_renewed(written: Written, tmp_path: Path) -> None:
+def test_the_file_does_not_grow_while_an_idle_store_sweeps(
+    written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def sweep(*arguments: Any, **options: Any) -> int:
+        written.store.renew()  # as the tick thread does between two slices
+        return real(*arguments, **options)
+
+    for index in (2, 3):
+        changes = {bytes([index]) + written.chance.randbytes(8): bytes(500) for _ in range(400)}
+        written.store.checkpoint(Unit(index, {"a.one": dict(changes)}, b"anchor"), lambda _: None)
+        written.rows |= changes
+    eventually(lambda: sum(written.lengths()) == 800, what="both units")
+    written.store.refresh()
+    before, real = (tmp_path / "data.mdb").stat().st_size, written.store._sweep
+    monkeypatch.setattr(written.store, "_sweep", sweep)
+    come_to_rest(written, monkeypatch)
+    written.store.close()
+    assert (tmp_path / "data.mdb").stat().st_size - before < 800 * 500 / 2
+    written.store = LmdbTableStore(tmp_path)
+    written.check()
+
+
+def test_runs_that_are_partly_drained_survive_a_killed_process(written: Written, tmp_path: Path) -> None:
     for _ in range(3):
         written.burst(150)
-    before, slices = (tmp_path / "data.mdb").stat().st_size, 0
-    while written.store._sweep(2, only_due=False):
-        written.store.renew()
-        slices += 1
-    assert slices > 100 and (tmp_path / "data.mdb").stat().st_size - before < slices * 4096
+    rows = sum(written.lengths())
+    assert written.store._sweep(64, only_due=False) and written.store._sweep(64, only_due=False, drain=True)
+    assert sum(written.lengths()) < rows
+    (tmp_path / "copy").mkdir()
+    shutil.copy(tmp_path / "data.mdb", tmp_path / "copy")
+    written.store.close()
+    written.store = LmdbTableStore(tmp_path / "copy", bounds=SMALL)
+    written.check()
+    written.burst(150)
     written.check()
 
 
