@@ -184,6 +184,10 @@ def plain(value: object) -> Value:
     """`value` for msgpack: records become dicts, sequences lists, sets sorted lists."""
     if type(value) in _SCALARS:
         return value
+    if type(value) is list:  # Long pages of records are converted while checks wait.
+        return [each if type(each) in _SCALARS else plain(each) for each in value]
+    if type(value) is dict and _SCALARS.issuperset(map(type, value)):
+        return {key: each if type(each) in _SCALARS else plain(each) for key, each in value.items()}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if callable(named := getattr(value, "_asdict", None)):
