@@ -195,4 +195,14 @@ def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
         size, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert size / 1_300 * limits.REPORT_WAITS < 110 * 10**6
+    assert size / 1_300 * (limits.REPORT_WAITS + limits.REPORT_CLIENTS) < 100 * 10**6
+
+
+def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REPORT_CLIENTS", 4)
+    clients = [*(f"10.0.{number}.7" for number in range(9)), *["10.1.0.7"] * 3, "10.2.0.7", "10.3.0.7"]
+    found = report(*(at(n, "new", client=each, client_name="", sender=f"s{n}x@a") for n, each in enumerate(clients)))
+    assert found["approximate"] and (found["stopped_others"][0]["client"], found["total"]["stopped"]) == (
+        "10.1.0.7",
+        14,
+    )

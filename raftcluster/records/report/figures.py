@@ -147,11 +147,11 @@ class _Figures:
                 self._rank(self._waiting, wait)
         elif self._count(wait.node, wait.began, "stopped"):
             client = wait.origins[0]
-            if client in self._stopped or len(self._stopped) < limits.REPORT_CLIENTS:
-                mails, attempts, _ = self._stopped.get(client, (0, 0, wait))
-                self._stopped[client] = mails + 1, attempts + wait.attempts, wait
-            else:
-                self.has_overflowed = True
+            mails, attempts, _ = self._stopped.get(client, (0, 0, wait))
+            self._stopped[client] = mails + 1, attempts + wait.attempts, wait
+            if len(self._stopped) > limits.REPORT_CLIENTS:  # Those with least mail make room for later ones.
+                ranked = sorted(self._stopped.items(), key=lambda each: (each[1][0], bool(each[1][2].pool)))
+                self._stopped, self.has_overflowed = dict(ranked[len(ranked) // 2 :]), True
 
     def _rank(self, ranking: list[MailWait], wait: MailWait) -> None:
         """Keep the mail that was tried for longest; of the rest, that of mail servers."""
