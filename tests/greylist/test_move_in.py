@@ -416,10 +416,10 @@ def test_too_much_is_refused(site: Site, predecessor: str, monkeypatch: pytest.M
     os.truncate(site.file("sparse", ""), 5 * 2**30)
     config = None if predecessor == "csv" else site.file("config", "")
     for source, problem in (
-        (site.folder / "sparse", "more than 2 MiB"),
-        (site.file("bomb.gz", gzip.compress(bytes(limits.MIB)) * 5_000), "more than 2 MiB"),
+        (site.folder / "sparse", "line of more than 1 MiB"),
+        (site.file("bomb.gz", gzip.compress(bytes(limits.MIB)) * 5_000), "line of more than 1 MiB"),
+        (site.file("large.gz", gzip.compress(b"REDIS" + bytes(limits.MIB)) * 5_000), "more than 2 MiB"),
         (site.file("lines", "\n" * 2_000), "more than 1,000 lines"),
-        (site.file("line", "x" * 2 * limits.MIB), "line of more than 1 MiB|no file of Redis"),
         (Path("/dev/zero"), "is a device"),
     ):
         with pytest.raises(Rejected, match=problem):

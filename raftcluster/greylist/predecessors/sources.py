@@ -20,6 +20,7 @@ from raftcluster.arguments import to_text, wide_encoding
 from raftcluster.errors import Rejected
 
 BLOCK_BYTES: Final = 64 * limits.KIB
+_DATABASES: Final = (b"REDIS", b"VALKEY", b"SQLite")  # the sources that have no lines
 _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
@@ -76,9 +77,7 @@ def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
             yield to_text(bytes(held) + block[:end])
             held.clear()
         held += block[end:]
-        if len(held) > limits.MOVE_IN_LINE_BYTES:
-            problem = f"{path} has a line of more than {limits.MOVE_IN_LINE_BYTES // limits.MIB} MiB"
-            raise Rejected(problem, subject=str(path), remedy="name a text file")
+        _check_line(path, len(held))
     yield to_text(bytes(held))
 
 
@@ -125,8 +124,12 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
 
 def _measured(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
     """The blocks of `file`. Raises `Rejected` beyond the limits."""
-    size = lines = 0
+    size = lines = unended = 0
+    is_text = True
     while block := file.read(BLOCK_BYTES):
+        is_text = is_text and bool(size or not block.startswith(_DATABASES))
+        unended = unended + len(block) if is_text and b"\n" not in block and b"\r" not in block else 0
+        _check_line(path, unended)
         size += len(block)
         lines += block.count(b"\n")
         if size > limit_bytes or lines > limits.MOVE_IN_LINES:
@@ -134,3 +137,9 @@ def _measured(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
             remedy = "is it the right file? Records can be moved in several parts"
             raise Rejected(f"{path} holds more than {most}", subject=str(path), remedy=remedy)
         yield block
+
+
+def _check_line(path: Path, size: int) -> None:
+    if size > limits.MOVE_IN_LINE_BYTES:
+        problem = f"{path} has a line of more than {limits.MOVE_IN_LINE_BYTES // limits.MIB} MiB"
+        raise Rejected(problem, subject=str(path), remedy="is it the right file?")
