@@ -128,7 +128,7 @@ MAILLOG_SCAN_BYTES: Final = 4 * MIB  # that are read for a page when most entrie
 MAILLOG_STREAMS: Final = 8  # members that read this node's log at once, each for one of their clients
 MAILLOG_IDLE_SECONDS: Final = 900.0  # between two requests of such a reader, who may be paging through the log
 MAILLOG_RESERVE_BYTES: Final = 64 * MIB  # free disk space below which nothing is logged: the tables need it more
-REPORT_WAITS: Final = 100_000  # deferred mails that a report follows at once, each in 650 bytes
+REPORT_WAITS: Final = 75_000  # deferred mails that a report follows at once, each in 650 bytes
 REPORT_CLIENTS: Final = 30_000  # clients that it ranks by their mail that never came back
 REPORT_ORIGINS: Final = 64  # networks and pools in which it looks for a mail's earlier attempts; a botnet has more
 

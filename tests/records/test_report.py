@@ -195,7 +195,7 @@ def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
         size, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert size / 1_300 * (limits.REPORT_WAITS + limits.REPORT_CLIENTS) < 100 * 10**6
+    assert size / 1_300 * (limits.REPORT_WAITS + limits.REPORT_CLIENTS) < 80 * 10**6
 
 
 def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
