@@ -27,7 +27,7 @@ from raftcluster.machines.greylist.record import HEAD
 from raftcluster.machines.greylist.settings import NAMES, Settings
 
 _REST: Final = 1.5  # times the duration of a command, so that most checks meet none
-_REST_SECONDS: Final = 0.025  # at most: a longer command has waited for the network or the disk
+_REST_SECONDS: Final = 0.15  # at most: a longer command has waited for the network or the disk
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
