@@ -62,8 +62,8 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
 
     use_ns = True
 
-    def __init__(self, backing: Path, random: Random) -> None:
-        self._backing, self._random = backing, random
+    def __init__(self, backing: Path, random: Random, *, parallel: bool = False) -> None:
+        self._backing, self._random, self._parallel = backing, random, parallel
         self._lock = threading.Lock()
         self._never = threading.Event()
         self._changed = threading.Condition(self._lock)
@@ -281,7 +281,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
     def write(self, path: str, data: bytes, offset: int, fh: int) -> int:
         self._replacing(self._real(path), fh, offset, len(data), len(data))
         written = os.pwrite(fh, data, offset)
-        if fh in self._synchronous:
+        if fh in self._synchronous and not self._parallel:  # The kernel asks for a sync, too, which doubles the delay.
             self._sync(self._real(path))
         return written
 
@@ -309,7 +309,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
 
 def main() -> None:
     mount, backing, seed, *parallel = sys.argv[1:]
-    disk = Disk(Path(backing), Random(int(seed)))
+    disk = Disk(Path(backing), Random(int(seed)), parallel=bool(parallel))
 
     def listen() -> None:
         for line in sys.stdin:

@@ -215,6 +215,16 @@ def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_ca
     assert checks(3, 3, degraded=True) + world.run(40) == ["+degraded mx2", "-degraded mx2"], "no checks come"
 
 
+@pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
+def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, expected):
+    world, counts, found = World(), [0, 0], []
+    for second in range(300):
+        counts[second % period < 3] += 10
+        world.faults["b"] = {"checks": tuple(counts)}
+        found += world.run(1)
+    assert found == expected
+
+
 def test_a_link_that_flaps_is_one_alarm():
     world, found = World(), []
     for _ in range(40):

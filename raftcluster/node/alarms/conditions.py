@@ -15,7 +15,7 @@ SHARED: Final = frozenset(
 """Codes of the node's parts that concern the cluster: several nodes find them, and they are one alarm."""
 MEASURED: Final = frozenset(
     "member-down no-quorum disk-low certificate-expiring clock lookup link-down link-slow link-unstable".split()
-    + "storage no-leader catching-up not-receiving degraded".split()
+    + "storage no-leader catching-up not-receiving degraded checks-late".split()
 )
 """Codes that come from this file, not from the node's parts."""
 
@@ -159,6 +159,13 @@ def of_checks(sample: NodeSample, count: int, seconds: float) -> AlarmCondition:
     text = f"{sample.name} has answered {count} checks in {seconds:.0f} s without the cluster, as on_unavailable says"
     remedy = "its checks are not decided in time: see the other alarms, its log, and the members' disks and load"
     return AlarmCondition(ClusterAlarm("degraded", sample.name, text, remedy), 0)
+
+
+def of_late_checks(sample: NodeSample, share: float) -> AlarmCondition:
+    """A node at which the cluster decides, but often too late."""
+    text = f"{sample.name} has answered {share:.0%} of its recent checks without the cluster"
+    remedy = "see the members' disks, lines and load; or allow more time with serve --deadline"
+    return AlarmCondition(ClusterAlarm("checks-late", sample.name, text, remedy), 0, limits.ALARM_SLOW_SECONDS)
 
 
 def spare_voters(sample: NodeSample, lost: Collection[str]) -> int:

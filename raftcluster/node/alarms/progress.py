@@ -38,11 +38,16 @@ class CheckHistory:
         self._counts = (0, 0)
         self._series: tuple[float, float, int] | None = None
         """(beginning, end, checks)"""
+        self._steps: deque[tuple[float, int, int]] = deque()
+        """(time, decided, degraded) within `LATE_CHECKS_SECONDS`."""
 
     def step(self, now: float, counts: tuple[int, int]) -> tuple[int, float] | None:
         """The checks and the seconds of the series, if it is long and recent. `counts` are `NodeSample.checks`."""
         decided, degraded = (new - old for new, old in zip(counts, self._counts, strict=True))
         self._counts = counts
+        self._steps.append((now, decided, degraded))
+        while now - self._steps[0][0] > limits.LATE_CHECKS_SECONDS:
+            self._steps.popleft()
         if decided > degraded:
             self._series = None
         elif degraded:
@@ -52,6 +57,17 @@ class CheckHistory:
         is_long = ended - began >= limits.DEGRADED_SECONDS and count >= limits.DEGRADED_CHECKS
         return (count, ended - began) if is_long and now - ended < limits.DEGRADED_QUIET_SECONDS else None
 
+    def late_share(self) -> float:
+        """The share of recent checks that were answered without the cluster, if each quarter of that time has some; else 0."""
+        now, steps = self._steps[-1][0], self._steps
+        quarters = {min(3, int(4 * (now - at) / limits.LATE_CHECKS_SECONDS)) for at, _, late in steps if late}
+        return sum(each[2] for each in steps) / sum(each[1] + each[2] for each in steps) if len(quarters) == 4 else 0.0
+
+    def forget_share(self) -> None:
+        """Keep only the last step: the series explains the others."""
+        self._steps = deque([self._steps[-1]])
+
     def clear(self) -> None:
-        """End the series: another alarm explains it."""
+        """Forget the checks so far: another alarm explains them."""
         self._series = None
+        self.forget_share()

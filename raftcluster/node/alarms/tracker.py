@@ -175,7 +175,10 @@ class AlarmTracker:
         if me in full or ("no-leader", sample.name) in self.alarms:
             self._checks.clear()
         elif series is not None and (sample.leader is not None or ("degraded", sample.name) in self.alarms):
+            self._checks.forget_share()
             yield conditions.of_checks(sample, *series)
+        elif (share := self._checks.late_share()) >= limits.LATE_CHECKS_SHARE:
+            yield conditions.of_late_checks(sample, share)
 
     def _find_unheard(self, now: float, sample: NodeSample, peers: set[str]) -> set[str]:
         before, self._now = self._now, now
