@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import zlib
 from collections.abc import Iterator
 from gzip import BadGzipFile, GzipFile
@@ -32,6 +33,8 @@ from raftcluster.cli.greylist_report import report
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
+
+_REST_SECONDS = 0.15  # at most, between two pages of a list
 
 selection_options = options(
     click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),
@@ -137,7 +140,15 @@ def list_(limit: int | None, **selection: Any) -> None:
 
     Triplets that change meanwhile are shown in their old or new state.
     """
-    found = pages(lambda after: control().greylist.records.show(after=after, **selection), "records")
+
+    def page(after: str) -> Any:
+        start = time.monotonic()
+        shown = control().greylist.records.show(after=after, **selection)
+        if shown["next"]:  # A page is work for the node, which most checks should not meet.
+            time.sleep(min(time.monotonic() - start, _REST_SECONDS))
+        return shown
+
+    found = pages(page, "records")
     if output.is_json():
         for each in islice(found, limit):
             output.as_json(each)
