@@ -25,7 +25,7 @@ from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
 from raftcluster.server.client import Client
 
 DIRECTORY = "/var/lib/raftcluster"
-_SWITCH = dict.fromkeys(("on", "yes", "true", "1"), True) | dict.fromkeys(("off", "no", "false", "0"), False)
+_SWITCH = {"on": True, "yes": True, "true": True, "1": True, "off": False, "no": False, "false": False, "0": False}
 F = TypeVar("F", bound=Callable[..., Any])
 
 
