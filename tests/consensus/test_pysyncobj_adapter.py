@@ -69,6 +69,17 @@ def test_a_node_imports_nothing_of_the_package_and_leaves_pickle_alone(tmp_path)
     assert child.returncode == 0, child.stderr
 
 
+def test_addresses_are_converted_in_a_program_that_has_imported_pysyncobj(tmp_path):
+    program = """
+import pysyncobj, socket
+from raftcluster.greylist.lists import networks
+from raftcluster.greylist.lookups import wire
+assert networks.inet_ntop(socket.AF_INET6, bytes(16)) == wire.inet_ntop(socket.AF_INET6, bytes(16)) == "::"
+"""
+    child = run(program, tmp_path)
+    assert child.returncode == 0, child.stderr
+
+
 def test_the_published_module_is_untouched() -> None:
     published: Any = pysyncobj.syncobj
     assert published.pickle.loads(published.pickle.dumps([1])) == [1]

@@ -86,7 +86,8 @@ OWNERS = {
     "socket": "raftcluster.transport.sockets raftcluster.records.events.system_log"
     " raftcluster.server.policy.batch_io raftcluster.server.policy.listeners raftcluster.server.policy.poller"
     " raftcluster.greylist.lookups.resolver"
-    " raftcluster.greylist.lists.networks raftcluster.greylist.lookups.spf raftcluster.greylist.lookups.wire",  # only to convert addresses
+    " raftcluster.greylist.lookups.spf",  # only to convert addresses
+    "_socket": "raftcluster.greylist.lists.networks raftcluster.greylist.lookups.wire",
     "spftrace": "raftcluster.greylist.lookups.spf",
     "ssl": "raftcluster.transport.tls",
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from _socket import AF_INET, AF_INET6, inet_ntop, inet_pton  # Importing pysyncobj breaks socket.inet_ntop.
 from collections.abc import Mapping
-from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final, TypeVar
 
 from raftcluster.greylist.lists.patterns import NUMBERS

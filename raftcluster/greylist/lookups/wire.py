@@ -6,8 +6,8 @@ what SPF and block lists need, and counts its steps. The tests compare the two.
 
 from __future__ import annotations
 
-import socket
 import struct
+from _socket import AF_INET, AF_INET6, inet_ntop  # Importing pysyncobj breaks socket.inet_ntop.
 from typing import Final, NamedTuple
 
 from raftcluster import limits
@@ -95,7 +95,7 @@ class _Reader:
             return self._strings(at, end)
         if kind in (KINDS["MX"], KINDS["PTR"]):
             return self._name(at + 2 if kind == KINDS["MX"] else at, follow=True)[0]
-        return socket.inet_ntop(socket.AF_INET if kind == KINDS["A"] else socket.AF_INET6, self._message[at:end])
+        return inet_ntop(AF_INET if kind == KINDS["A"] else AF_INET6, self._message[at:end])
 
     def _strings(self, at: int, end: int) -> str:
         message, strings = self._message, list[bytes]()
