@@ -285,6 +285,7 @@ ALARM_SLOW_SECONDS: Final = 30.0  # the same for those that take longer to mend 
 ALARM_STALL_SECONDS: Final = 3.0  # a longer gap between two samples means that this node has stood still
 ALARM_COMMAND_SECONDS: Final = 30.0  # then the operator's command is killed, because the next alarm waits for it
 DOWN_SECONDS: Final = 7.0  # of silence: longer than a restart, and short enough to be announced within 10 s
+ALARM_SAMPLE_SECONDS: Final = DOWN_SECONDS  # for a busy tick thread to give a sample; later the peers raise the alarm
 JOINING_SECONDS: Final = 600.0  # for the operator to start a node that has joined, before it counts as down
 LINK_LOSSES: Final = 5  # within LINK_LOSS_SECONDS make a link unstable; maintenance causes fewer
 LINK_LOSS_SECONDS: Final = 120.0

@@ -663,7 +663,7 @@ class Node:
     def _troubles(self) -> dict[str, str]:
         """The alarms of the node's parts: code -> text. None of them may wait for the disk."""
         exclusions, settings = self._runtime.call(
-            lambda _: (self._exclusions.alarms(), self.greylist.settings()), deadline=limits.DOWN_SECONDS
+            lambda _: (self._exclusions.alarms(), self.greylist.settings()), deadline=limits.ALARM_SAMPLE_SECONDS
         )
         alarms = self._alarms | exclusions
         if settings.training:

@@ -33,7 +33,7 @@ def test_each_caller_gets_the_result_of_its_own_command() -> None:
     assert kinds == [
         (type(None), None),
         (Rejected, "too-bad"),
-        (Rejected, "rejected"),
+        (Rejected, "machine-failed"),
         (OutcomeUnknown, "outcome-unknown"),
     ]
 

@@ -35,6 +35,7 @@ class Threads:
     """The log's threads: the writer is called by the test, what fills the next segment runs at some moment that it may."""
 
     Condition, Event, Lock = threading.Condition, threading.Event, threading.Lock
+    get_ident = threading.get_ident
 
     def __init__(self) -> None:
         self.ahead: list[Thread] = []

@@ -116,7 +116,7 @@ class AlarmMonitor:
     def _run(self) -> None:
         while not self._closed.wait(STEP_SECONDS):
             try:
-                self._step(self._sampler.sample(limits.DOWN_SECONDS))
+                self._step(self._sampler.sample(limits.ALARM_SAMPLE_SECONDS))
             except RaftclusterError as error:  # The tick thread is late, or has failed: the peers then raise the alarm.
                 log.debug("alarms postponed: %s", error)
             except Exception:  # No other part would report that this thread has ended.
