@@ -1,4 +1,8 @@
-"""The rule of progress: where a connected majority with working disks exists, each change there succeeds within `SECONDS`."""
+"""The rule of progress: where a connected majority with working disks exists, each change there succeeds within `SECONDS`.
+
+A follower's link to the leader may stall, in that direction alone, while the leader hears a majority. Nothing replaces that leader,
+so there the rule is met by a later change through another process.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,8 @@ class Progress:
     ) -> None:
         self._world, self._processes, self._harmed = world, processes, harmed
         self._workload, self._checker = workload, checker
+        self._newest = 0.0
+        """When the newest change that has succeeded was sent."""
         self._open: set[tuple[str, float]] = set()
 
     def begin(self) -> None:
@@ -38,14 +44,19 @@ class Progress:
         if not self._workload.patient:
             probe = (world.random.choice([name for name in self._processes if name not in self._harmed]), world.time)
             self._open.add(probe)
-            self._workload.probe(self._processes[probe[0]], partial(self._open.discard, probe))
+            self._workload.probe(self._processes[probe[0]], partial(self._on_result, probe))
             world.after(SECONDS, partial(self._judge, probe))
             world.after(PROBE_SECONDS, self._probe)
+
+    def _on_result(self, probe: tuple[str, float]) -> None:
+        self._open.discard(probe)
+        self._newest = max(self._newest, probe[1])
 
     def _judge(self, probe: tuple[str, float]) -> None:
         name, sent = probe
         self._world.counts["probes"] += 1
-        if probe in self._open and name not in self._harmed:
+        is_unheard = any(source == name for source, _ in self._processes[name].network.narrow)
+        if probe in self._open and name not in self._harmed and not (is_unheard and self._newest > sent):
             self._checker.violate(
                 "progress", f"a change at {name}, sent at {sent:.1f}, has no result after {SECONDS} s"
             )
