@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
-from tests.e2e.postfix import SystemLog
 from tests.support.name_server import NameServer
 
 collect_ignore = ["test_rollout.py", "test_removal.py", "test_kerberos.py", "test_unit.py"]  # minutes: ./run setups

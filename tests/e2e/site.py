@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.hosts.installation.artefact import seal
-from tests.e2e import ssh
+from tests.e2e.daemons import ssh
 from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND

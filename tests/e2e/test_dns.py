@@ -6,9 +6,9 @@ import re
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
-from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
 from tests.support import checkout
 from tests.support.helpers import eventually
 from tests.support.name_server import NameServer

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e import fixed_policy
+from tests.e2e.daemons import fixed_policy
+from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
-from tests.e2e.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.support.children import Child
 from tests.support.helpers import eventually
 

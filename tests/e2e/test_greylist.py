@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode, settle
-from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
 from tests.support.helpers import eventually
 
 DELAY_SECONDS = 3

@@ -13,7 +13,7 @@ import pytest
 
 from raftcluster.records.events.catalogue import SEVERITIES
 from raftcluster.records.maillog.formats import KINDS
-from tests.e2e.journal import Journal
+from tests.e2e.daemons.journal import Journal
 from tests.e2e.node import COMMAND
 from tests.support.checkout import ROOT
 from tests.support.children import Child

@@ -13,7 +13,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import CommandResult
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
-from tests.e2e import ssh
+from tests.e2e.daemons import ssh
 from tests.e2e.site import KEYS, PASSWORD, USER, Site, bare
 from tests.support.helpers import eventually
 

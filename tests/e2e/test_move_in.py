@@ -14,9 +14,9 @@ import pytest
 
 from raftcluster import Rejected
 from raftcluster.greylist.predecessors import redis_db
+from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
-from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
 from tests.support.children import Child
 from tests.support.helpers import eventually
 

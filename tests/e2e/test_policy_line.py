@@ -11,9 +11,9 @@ import pytest
 
 from raftcluster.machines.greylist.rules import Action
 from raftcluster.server.policy.postfix import postfix_line
+from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, Reply, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
-from tests.e2e.postfix import DOMAIN, PORT, Postfix, Reply, SystemLog
 from tests.support import checkout
 from tests.support.helpers import eventually
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e import ssh
+from tests.e2e.daemons import ssh
 from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
-from tests.e2e.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.support.children import Child
 from tests.support.gateways import KEY, example
 from tests.support.helpers import eventually

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.daemons.postfix import Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import settle
-from tests.e2e.postfix import Postfix, SystemLog
 from tests.support import checkout
 from tests.support.children import Child
 from tests.support.helpers import eventually

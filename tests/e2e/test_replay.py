@@ -9,9 +9,9 @@ from pathlib import Path
 
 from benchmarks.replay import schedules, traffic
 from benchmarks.replay.delivery import to_request
-from tests.e2e import fixed_policy
+from tests.e2e.daemons import fixed_policy
+from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
-from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 

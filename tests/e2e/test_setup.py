@@ -13,7 +13,7 @@ import pytest
 
 from raftcluster.hosts.installation.paths import HostPaths
 from tests.e2e import secrets
-from tests.e2e.postfix import DOMAIN, Postfix, SystemLog
+from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.site import MARK, PASSWORD, PREFIX, USER, Site, bare, traces
 from tests.support.helpers import eventually
 

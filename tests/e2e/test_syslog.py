@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.daemons.rsyslog import Rsyslog
 from tests.e2e.node import COMMAND
-from tests.e2e.rsyslog import Rsyslog
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient, request
 from tests.support.served import Patient

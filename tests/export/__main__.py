@@ -25,7 +25,7 @@ from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.records.maillog.api import MailLog
-from tests.e2e.rsyslog import Rsyslog
+from tests.e2e.daemons.rsyslog import Rsyslog
 from tests.support.helpers import eventually
 from tests.support.local_host import MemoryRows
 
