@@ -16,7 +16,7 @@ from raftcluster.consensus.pysyncobj_adapter import Engine
 
 NEVER = float("-inf")
 PROBE = 0
-"""The round of a pre-vote that elects nobody. A voter that grants it hears the sender, and no leader."""
+"""The round of a pre-vote that leads to no election. A voter that grants it hears the sender, and no leader."""
 
 
 class Election:

@@ -3,7 +3,7 @@
 A leader that transfers leadership appends nothing meanwhile, lets its successor catch up, and has it campaign at once: a
 gap of milliseconds instead of an election time-out. If the transfer fails, it continues to lead.
 
-Heartbeats keep a leader in office that serves nobody, or not all. After `STALL_SECONDS`:
+Heartbeats keep a leader in office that serves no node, or not all. After `STALL_SECONDS`:
 
 * a leader that cannot write or apply what the others have resigns;
 * the followers of a leader whose majority answers late ask each other for pre-votes, which only a faster majority grants in time;

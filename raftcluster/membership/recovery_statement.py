@@ -99,7 +99,7 @@ class RecoveryInquiry(Background):
         self._asked: dict[str, float] = {}
         self._recovered: dict[str, tuple[str, RecoveryStatement]] = {}
         """Members that belong to another cluster: node id -> name, statement."""
-        self._strangers: dict[str, str] = {}
+        self._other_clusters: dict[str, str] = {}
         """Members at whose address another cluster answers, by its own word: node id -> text."""
         self._abort: Callable[[], None] = lambda: None
 
@@ -111,15 +111,17 @@ class RecoveryInquiry(Background):
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""
-        strangers = {"other-cluster": "; ".join(sorted(self._strangers.values()))} if self._strangers else {}
+        other_clusters = (
+            {"other-cluster": "; ".join(sorted(self._other_clusters.values()))} if self._other_clusters else {}
+        )
         if not self._recovered:
-            return strangers
+            return other_clusters
         found = [
             f"{name} has left this cluster: after a lost quorum it was recovered as cluster "
             f"{statement.cluster!r} ({statement.cluster_id})"
             for _, (name, statement) in sorted(self._recovered.items())
         ]
-        return strangers | {
+        return other_clusters | {
             "recovered": f"{'; '.join(found)}. This node does not follow: to join that cluster, have it invited there and "
             "run raftcluster rejoin --invited ADDRESS here, or join with an empty data directory; to go on without it, remove it here"
         }
@@ -137,7 +139,7 @@ class RecoveryInquiry(Background):
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: each for node_id, each in view.live().items() if node_id not in linked}
         self._recovered = {node_id: each for node_id, each in self._recovered.items() if node_id in missing}
-        self._strangers = {node_id: each for node_id, each in self._strangers.items() if node_id in missing}
+        self._other_clusters = {node_id: each for node_id, each in self._other_clusters.items() if node_id in missing}
         self._asked = {node_id: at for node_id, at in self._asked.items() if node_id in missing}
         now = time.monotonic()
         for node_id, member in sorted(missing.items()):
@@ -148,24 +150,24 @@ class RecoveryInquiry(Background):
         self._unlinked = set(missing)
 
     def _ask(self, member: Member, cluster_id: str) -> None:
-        strangers = {node_id: text for node_id, text in self._strangers.items() if node_id != member.node_id}
+        other_clusters = {node_id: text for node_id, text in self._other_clusters.items() if node_id != member.node_id}
         try:
             stream = dial_untrusted(
                 (member.host, member.port), origin=self._links.address[0], on_connecting=self._on_opened
             )
         except RaftclusterError as error:
             log.debug("%s does not answer: %s", member.name, error)
-            self._strangers = strangers
+            self._other_clusters = other_clusters
             return
         greeting = stream.greeting
         stream.close()
         statement = RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins)
         if statement is None and greeting["cluster"] != cluster_id:
-            strangers[member.node_id] = (
+            other_clusters[member.node_id] = (
                 f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. If it was made "
                 f"by mistake, raftcluster destroy it there; {emptied_remedy(member.name)}"
             )
-        self._strangers = strangers
+        self._other_clusters = other_clusters
         if statement is not None and member.node_id not in self._recovered:
             self._recovered = {**self._recovered, member.node_id: (member.name, statement)}
             log.warning("%s", self.troubles()["recovered"])
