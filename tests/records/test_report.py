@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import tracemalloc
 from collections import Counter
@@ -192,9 +193,15 @@ def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
             waits.add(
                 *at(number, "new", client=client, client_name="unknown", sender=f"first.last{number}@example.net")
             )
+        # Only what goes with them: a table of the whole process may have grown meanwhile.
+        gc.collect()
         size, _ = tracemalloc.get_traced_memory()
+        del waits
+        gc.collect()
+        size -= tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
+    assert size / 1_300 > 100
     assert size / 1_300 * (limits.REPORT_WAITS + limits.REPORT_CLIENTS) < 80 * 10**6
 
 
