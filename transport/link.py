@@ -116,6 +116,10 @@ class Link:
             more = count == len(scratch)
         self._begun = (self._begun or now) if decoder.unfinished else None
 
+    def is_receiving(self, now: float) -> bool:
+        """True while the parts of an unfinished frame keep arriving."""
+        return self._begun is not None and now - self.heard < limits.STALL_SECONDS
+
     def sweep(self, now: float) -> None:
         """Send a ping when due. Raises `TimeoutError` for a silent link or an unfinished frame."""
         if now - self.heard > limits.LINK_IDLE_SECONDS:

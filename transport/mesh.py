@@ -233,6 +233,11 @@ class Mesh:
             if link.queued and not link.blocked:
                 self._flush(link)
 
+    def is_receiving(self) -> bool:
+        """True while a long message is arriving from any peer."""
+        now = time.monotonic()
+        return any(link.is_receiving(now) for link in self._links.values())
+
     def drop(self, peer: str, reason: str) -> None:
         if (link := self._links.get(peer)) is not None:
             self._refuse(link, Refused("nonsense", reason))

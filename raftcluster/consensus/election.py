@@ -33,6 +33,7 @@ class Election:
         sticky: bool,
     ) -> None:
         self._engine, self._send, self._now = engine, ports.send, ports.now
+        self._is_receiving = ports.is_receiving
         self._linked, self._tell_term = linked, tell_term
         self._sticky_seconds, self._sticky = sticky_seconds, sticky
         self.leader_heard = NEVER
@@ -108,6 +109,8 @@ class Election:
         if self._refuses_votes():
             if message["round"] != PROBE and peer in engine.others and not engine.is_leader:
                 self._ask(peer, PROBE)
+        elif message["round"] == PROBE and self._is_receiving():
+            return  # This node's line is slow, and another leader would only begin again.
         elif (message["last_term"], message["index"]) >= (term, index):
             self._send(peer, {"type": "pre_vote_grant", "round": message["round"], "term": message["term"]})
 

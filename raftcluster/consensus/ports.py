@@ -30,6 +30,8 @@ class Ports:
     random: Random
     flush: Callable[[], None] = lambda: None
     """Send queued messages now: work follows that takes a while."""
+    is_receiving: Callable[[], bool] = lambda: False
+    """True while a long message is arriving, behind which heartbeats may wait."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -226,6 +226,7 @@ class Node:
                     wall=lambda: time.time_ns() / 1e6,
                     random=Random(),
                     flush=mesh.flush,
+                    is_receiving=mesh.is_receiving,
                 ),
                 timing=timing,
                 bounds=bounds,
