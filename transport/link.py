@@ -95,9 +95,10 @@ class Link:
         while True:
             for value in decoder.values():
                 self._handle(value, events)
+                self._begun = None
                 left -= 1
                 if left <= 0:
-                    self.heard, self._begun, self.pending = now, None, True
+                    self.heard, self.pending = now, True
                     return
             if count := channel.read_into(decoder.room()):
                 decoder.advance(count)

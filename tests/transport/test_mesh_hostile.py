@@ -23,7 +23,7 @@ from cryptography import x509
 
 from raftcluster import codec, limits
 from raftcluster.errors import FrameError, LinkRefused
-from raftcluster.transport import connect, handshake, refusals
+from raftcluster.transport import connect, frames, handshake, refusals
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Down, Identity, Message, Peer, Up
 from raftcluster.transport.stream import Stream
@@ -550,6 +550,21 @@ def test_a_frame_that_never_ends(siege: Siege, monkeypatch: pytest.MonkeyPatch) 
         attacker.sock.sendall(struct.pack(">I", 1000) + b"x")
         until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     assert any("was not complete" in event.reason for event in siege.a.seen if isinstance(event, Down))
+
+
+def test_each_frame_on_a_saturated_line_has_its_own_time(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "STALL_SECONDS", 600.0)
+    frame, mesh = frames.encode({"body": bytes(1_000)}), siege.a.mesh
+    with linked(siege) as member:
+        link = mesh._links["m"]
+        member.sock.sendall(frame[:500])
+        until(mesh.is_receiving, "the first frame has begun", siege.a)
+        first = link._begun
+        member.sock.sendall(frame[500:] + frame[:500])
+        until(lambda: link._begun != first, "the second frame has begun", siege.a)
+        assert mesh._links["m"] is link
+        member.sock.sendall(frame[500:])
+        until(lambda: not mesh.is_receiving(), "both have arrived", siege.a)
 
 
 def test_a_member_that_falls_silent(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
