@@ -34,6 +34,8 @@ class Progress:
         self._workload, self._checker = workload, checker
         self._newest = 0.0
         """When the newest change that has succeeded was sent."""
+        self._unheard: set[str] = set()
+        """Processes whose large packets have been lost."""
         self._open: set[tuple[str, float]] = set()
 
     def begin(self) -> None:
@@ -44,6 +46,7 @@ class Progress:
         if not self._workload.patient:
             probe = (world.random.choice([name for name in self._processes if name not in self._harmed]), world.time)
             self._open.add(probe)
+            self._unheard |= {source for source, _ in self._processes[probe[0]].network.narrow}
             self._workload.probe(self._processes[probe[0]], partial(self._on_result, probe))
             world.after(SECONDS, partial(self._judge, probe))
             world.after(PROBE_SECONDS, self._probe)
@@ -55,8 +58,7 @@ class Progress:
     def _judge(self, probe: tuple[str, float]) -> None:
         name, sent = probe
         self._world.counts["probes"] += 1
-        is_unheard = any(source == name for source, _ in self._processes[name].network.narrow)
-        if probe in self._open and name not in self._harmed and not (is_unheard and self._newest > sent):
+        if probe in self._open and name not in self._harmed and not (name in self._unheard and self._newest > sent):
             self._checker.violate(
                 "progress", f"a change at {name}, sent at {sent:.1f}, has no result after {SECONDS} s"
             )
