@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import random
 import socket
@@ -21,10 +22,11 @@ SEED = int(os.environ.get("SEED", "1"))
 PATIENCE_SECONDS = 30.0
 """The deadline of calls that name none, in tests of real nodes."""
 
-_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-PORTS = range(16_384 + _WORKER, 32_768, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-"""This process's share. A port looks free until its server has started, so workers must not draw from the same ones."""
+PORTS = range(16_384, 32_768)
+"""Below those that the kernel gives to outgoing connections: one of these would take a server's port while it is down."""
 _ports = cycle(random.SystemRandom().sample(PORTS, len(PORTS)))
+_claims = os.open(f"/tmp/raftcluster-ports-{os.getuid()}.lock", os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+"""A process owns port N while it locks byte N. The path ignores TMPDIR, in which concurrent runs may differ."""
 
 
 def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:
@@ -66,13 +68,15 @@ def memory() -> str | None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Different ports of the loopback that nobody used a moment ago, for servers that must come back to theirs.
+    """Different unused ports of the loopback, for servers that must come back to theirs.
 
-    Below those that the kernel gives to outgoing connections: one of these would take a server's port while it is down.
+    A port looks free until its server has started, so it is claimed against other workers and runs until this process ends.
     """
     found: list[int] = []
     for port in islice(_ports, len(PORTS)):
-        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+        with suppress(OSError):
+            fcntl.lockf(_claims, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            socket.create_server(("127.0.0.1", port)).close()
             found.append(port)
         if len(found) == count:
             return found
