@@ -158,6 +158,11 @@ VERIFY_SECONDS: Final = 600.0  # default deadline
 # --- what commands read
 TYPED_BYTES: Final = 64 * KIB  # of a password, or a token with the comments before it
 HOST_LIST_BYTES: Final = 1 * MIB  # of a file of host names
+KNOWN_HOSTS_BYTES: Final = 16 * MIB  # of a file whose names complete a command line: 20,000 hosts with three keys
+DISCOVERY_FILE_BYTES: Final = 4 * MIB  # of a configuration file of keepalived or corosync
+ARTEFACT_BYTES: Final = 256 * MIB  # of all wheels, which are in memory while they are sent to a host
+ARTEFACT_SUMS_BYTES: Final = 1 * MIB  # some 6,000 wheels
+WEB_PEM_BYTES: Final = 1 * MIB  # of the web server's certificates, and of its key
 CARRIED_BYTES: Final = FRAME_BYTES  # of a request, a bundle, a tombstone or a value's file: each travels in one frame
 LOG_GAP_BYTES: Final = 256 * MIB  # of Postfix's log without a line end; a rotation can leave a hole of zeros
 

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raftcluster import limits
 from raftcluster.errors import MissingPrivilege, Refusal, Unavailable
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.discovery.host_checks import CheckedHost, check
@@ -120,6 +121,14 @@ def test_host_names_for_completion(tmp_path: Path) -> None:
         "mx4",
         "mx4.example.org",
     ]
+
+
+def test_completion_leaves_out_long_and_endless_files(tmp_path: Path) -> None:
+    for name in ("short", "long"):
+        (tmp_path / name).write_text(f"{name} ssh-ed25519 {KEY}\n")
+    os.truncate(tmp_path / "long", limits.KNOWN_HOSTS_BYTES + 1)
+    os.mkfifo(tmp_path / "pipe")
+    assert hostkeys.host_names([*tmp_path.iterdir(), Path("/dev/zero")]) == ["short"]
 
 
 def test_a_command_has_a_time_limit() -> None:

@@ -214,6 +214,9 @@ def test_an_own_certificate_is_taken_up_and_a_bad_one_named(tmp_path: Path, capl
     (tmp_path / "web/key.pem").write_text("damaged")
     with pytest.raises(Refusal, match="remove both files"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
         pass
+    (tmp_path / "web/key.pem").write_bytes(bytes(2**20 + 1))
+    with pytest.raises(Refusal, match="pem has more than"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
+        pass
 
 
 def test_it_is_off_and_needs_no_extra_unless_wanted(

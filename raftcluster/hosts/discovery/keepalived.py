@@ -6,6 +6,7 @@ The configuration id is keepalived's default, the first label of the host's name
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -39,8 +40,8 @@ class Keepalived:
         if site.read(CONF) is None:
             return Found(remarks=(f"there is no {CONF}",))
 
-        def read(pattern: str) -> list[tuple[str, str]]:
-            return [(path, text) for path in site.matching(pattern) if (text := site.read(path)) is not None]
+        def read(pattern: str) -> Iterator[tuple[str, str]]:
+            return ((path, text) for path in site.matching(pattern) if (text := site.read(path)) is not None)
 
         instances = vrrp_instances(CONF, read, site.host_name.split(".")[0])
         sightings: list[Sighting] = []

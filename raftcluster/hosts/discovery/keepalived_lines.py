@@ -10,7 +10,7 @@ $NAME=value             defines $NAME and ${NAME}; a backslash at the end adds t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from posixpath import dirname, join
 from typing import Final
 
@@ -19,7 +19,7 @@ from raftcluster.errors import Refusal
 DEPTH: Final = 64
 """The limit of nested includes, definitions and repetitions."""
 CHARACTERS: Final = 16_000_000
-"""The limit of all expansions together."""
+"""The limit of all files, as often as they are included, and all expansions together."""
 _LEAST_CHARACTERS: Final = 50
 """A shorter line counts as so many, which limits the number of lines, too."""
 _BEFORE_COMMENT: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*"?|[^#!"\\])*')
@@ -31,7 +31,7 @@ _USE: Final = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 _BRACES: Final = re.compile(r"\{([^{}]*)\}")
 _WORD: Final = re.compile(r'"(?:\\.|[^"\\])*"|[{}]|[^\s{}"]+')
 
-Read = Callable[[str], list[tuple[str, str]]]
+Read = Callable[[str], Iterable[tuple[str, str]]]
 """Returns (path, text) of the files that match a pattern."""
 Lines = Iterator[tuple[str, list[str]]]
 """The file and the words of each line. A quoted word keeps its quotes."""
@@ -53,6 +53,7 @@ class KeepalivedLines:
                 yield from self.of(pattern.replace(braces[0], choice, 1), depth + 1)
             return
         for file, text in self._read(pattern):
+            self._count(file, text)
             for line in _without_comments(text):
                 yield from self._expand(file, line, depth + 1)
 

@@ -11,16 +11,16 @@ from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Final, Protocol
 
-from raftcluster.arguments import to_text
-from raftcluster.errors import MissingPrivilege, Refusal
+from raftcluster import limits
+from raftcluster.arguments import read_limited, to_text
+from raftcluster.errors import MissingPrivilege, Refusal, Rejected
 from raftcluster.hosts.discovery.candidate import Found
 from raftcluster.hosts.remote.shell import run
+from raftcluster.storage.directory import open_file
 
 GROUP: Final = "raftcluster.discovery"
 COMMAND_SECONDS: Final = 10.0
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
-FILE_BYTES: Final = 4 * 1024 * 1024
-"""Longer files are refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,17 +61,16 @@ class Site:
     def read(self, path: str) -> str | None:
         """Return the file's text, or None if there is no such file. Raises `MissingPrivilege`, `Refusal`."""
         try:
-            with (self.root / path.lstrip("/")).open("rb") as file:
-                content = file.read(FILE_BYTES + 1)
+            with open_file(self.root / path.lstrip("/")) as file:
+                return to_text(read_limited(file, limits.DISCOVERY_FILE_BYTES, "name the hosts yourself", path))
         except FileNotFoundError:
             return None
         except PermissionError as error:
             raise MissingPrivilege(f"{path} cannot be read by this user", subject=path, remedy="run as root") from error
         except OSError as error:
             raise Refusal(f"{path} cannot be read: {error.strerror}", subject=path) from error
-        if len(content) > FILE_BYTES:
-            raise Refusal(f"{path} is longer than {FILE_BYTES} bytes", subject=path)
-        return to_text(content)
+        except Rejected as error:
+            raise Refusal(error.message, subject=path, remedy=error.remedy) from error
 
     def matching(self, pattern: str) -> list[str]:
         """The files that match a shell pattern, sorted."""

@@ -28,10 +28,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from raftcluster import native
-from raftcluster.errors import Refusal, Unavailable
+from raftcluster import limits, native
+from raftcluster.arguments import read_limited
+from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
 from raftcluster.native.sources import checksum
+from raftcluster.storage.directory import open_file
 
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
@@ -46,6 +48,7 @@ GLIBC: Final = 28
 """The minor version of the oldest C library that hosts may have: that of Red Hat 8."""
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies under older versions of Python only, which pip leaves out when a newer one runs it."""
+_REBUILD: Final = "rebuild it: raftcluster artefact FOLDER"
 _SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "raftcluster", "storage", "transport", "cli")
 _NAME: Final = re.compile(
     r"(?P<project>[A-Za-z0-9._]+)-(?P<version>[A-Za-z0-9._+!]+)(-\d[^-]*)?-(?P<tag>[^-]+)-(?P<abi>[^-]+)-[^-]+\.whl"
@@ -131,10 +134,10 @@ def read(folder: Path) -> Artefact:
     """Read and verify the artefact in `folder`. Raises `Refusal` if it is none, or was changed."""
 
     def invalid(reason: str) -> Refusal:
-        return Refusal(f"{folder} {reason}", subject=str(folder), remedy="rebuild it: raftcluster artefact FOLDER")
+        return Refusal(f"{folder} {reason}", subject=str(folder), remedy=_REBUILD)
 
     try:
-        text = (folder / SUMS).read_text()
+        text = _content(folder / SUMS, limits.ARTEFACT_SUMS_BYTES).decode()
         artefact = Artefact(folder, _wheels(folder))
     except (OSError, UnicodeDecodeError) as error:
         raise invalid(f"is no wheelhouse: {error}") from error
@@ -214,12 +217,28 @@ def _add_native_wheels(folder: Path) -> None:
 
 
 def _wheels(folder: Path) -> tuple[Wheel, ...]:
+    files = sorted((folder / WHEELS).iterdir())
+    if sum(each.stat().st_size for each in files) > limits.ARTEFACT_BYTES:
+        raise Refusal(
+            f"{folder / WHEELS} has more than {limits.ARTEFACT_BYTES} bytes",
+            subject=str(folder),
+            remedy=f"take out the wheels that {PACKAGE} does not need",
+        )
     found = []
-    for file in sorted((folder / WHEELS).iterdir()):
+    for file in files:
         _parse(file.name)
-        data = file.read_bytes()
+        data = _content(file, limits.ARTEFACT_BYTES)
         found.append(Wheel(file.name, hashlib.sha256(data).hexdigest(), len(data)))
     return tuple(found)
+
+
+def _content(file: Path, most: int) -> bytes:
+    """Read a file of an artefact. Raises `Refusal`, `OSError`."""
+    with open_file(file) as opened:
+        try:
+            return read_limited(opened, most, _REBUILD, str(file))
+        except Rejected as error:
+            raise Refusal(error.message, subject=str(file), remedy=_REBUILD) from error
 
 
 def _parse(name: str) -> re.Match[str]:

@@ -15,8 +15,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftcluster.errors import Refusal, Unavailable
+from raftcluster import limits
+from raftcluster.arguments import read_limited, to_text
+from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
+from raftcluster.storage.directory import open_file
 
 PORT: Final = 22
 KNOWN_HOSTS: Final = Path("~/.ssh/known_hosts")
@@ -87,12 +90,14 @@ def pin(file: Path, host: str, accepted: Iterable[HostKey], port: int = PORT) ->
 
 
 def host_names(files: Iterable[Path]) -> list[str]:
-    """The host names in known_hosts files and /etc/hosts, sorted, for completion. Hashed names are left out."""
+    """The host names in known_hosts files and /etc/hosts, sorted, for completion. Hashed names are left out, and so are
+    files that are too long or cannot be read."""
     found: set[str] = set()
     for file in files:
         try:
-            text = file.read_text(errors="replace")
-        except OSError:  # missing or not readable
+            with open_file(file) as opened:
+                text = to_text(read_limited(opened, limits.KNOWN_HOSTS_BYTES, "shorten it", str(file)))
+        except (OSError, Rejected):  # Completion has no place for an error.
             continue
         for line in text.splitlines():
             words = line.partition("#")[0].split()

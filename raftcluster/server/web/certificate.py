@@ -7,10 +7,12 @@ operator may replace. Clients may show a member's certificate.
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 from typing import Final
 
 from raftcluster import limits
-from raftcluster.errors import Refusal
+from raftcluster.arguments import read_limited
+from raftcluster.errors import Refusal, Rejected
 from raftcluster.node.node import Node
 from raftcluster.transport import certificates, tls
 
@@ -18,6 +20,7 @@ log = logging.getLogger("raftcluster.web")
 
 CERTIFICATE: Final = "web/certificate.pem"
 KEY: Final = "web/key.pem"
+_REMEDY: Final = "give a certificate and its unencrypted key as PEM, or remove both files and restart"
 
 
 class WebCertificate:
@@ -31,7 +34,7 @@ class WebCertificate:
             if not self._files[1].exists():
                 node.directory.write(KEY, certificates.new_key())
             names = [node.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
-            key = self._files[1].read_bytes()
+            key = _read(self._files[1])
             node.directory.write(CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS))
         self._trouble = ""
         self._loaded: object = None
@@ -50,7 +53,7 @@ class WebCertificate:
     def _load(self) -> None:
         roots = self._node.mesh.roots()
         try:
-            contents = [each.read_bytes() for each in self._files]
+            contents = [_read(each) for each in self._files]
             if (contents, roots) != self._loaded:
                 self.context = tls.web_context(*self._files, roots)
                 self.fingerprint = certificates.certificate_hash(contents[0]).hex(":").upper()
@@ -59,5 +62,13 @@ class WebCertificate:
             raise Refusal(
                 f"{self._files[0]} and its key cannot be used: {tls.reason(error) or error}",
                 subject=str(self._files[0]),
-                remedy="give a certificate and its unencrypted key as PEM, or remove both files and restart",
+                remedy=_REMEDY,
             ) from error
+
+
+def _read(file: Path) -> bytes:
+    with file.open("rb") as opened:
+        try:
+            return read_limited(opened, limits.WEB_PEM_BYTES, _REMEDY)
+        except Rejected as error:
+            raise Refusal(error.message, subject=str(file), remedy=_REMEDY) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,11 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftcluster import limits
 from raftcluster.errors import Refusal
 from raftcluster.hosts.discovery.candidate import Found, State
 from raftcluster.hosts.discovery.keepalived import Keepalived, vrrp_instances
 from raftcluster.hosts.discovery.pacemaker import Pacemaker, conf_nodes
-from raftcluster.hosts.discovery.provider import FILE_BYTES, Inquiry, Provider, Site
+from raftcluster.hosts.discovery.provider import Inquiry, Provider, Site
 
 COROSYNC = """
 # three hosts, the second with two links
@@ -167,8 +169,20 @@ def test_a_malformed_keepalived_conf_is_refused(tmp_path: Path, text: str, what:
 
 
 def test_a_file_that_is_too_long_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(Refusal, match="longer than"):
-        found(Keepalived(), tmp_path, {"/etc/keepalived/keepalived.conf": "#" * (FILE_BYTES + 1)})
+    with pytest.raises(Refusal, match="conf has more than 4194304 bytes"):
+        found(Keepalived(), tmp_path, {"/etc/keepalived/keepalived.conf": "#" * (limits.DISCOVERY_FILE_BYTES + 1)})
+
+
+def test_includes_count_with_their_comments(tmp_path: Path) -> None:
+    files = {"/etc/keepalived/keepalived.conf": "include long\n" * 20, "/etc/keepalived/long": "#" * limits.MIB}
+    with pytest.raises(Refusal, match="long expands to too many lines"):
+        found(Keepalived(), tmp_path, files)
+
+
+def test_a_pipe_in_place_of_a_file_is_refused(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    with pytest.raises(Refusal, match="/pipe cannot be read: it is no regular file"):
+        Site(tmp_path).read("/pipe")
 
 
 TEXTS = st.lists(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from raftcluster import native
+from raftcluster import limits, native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import Wheel, _copy, read, seal
 
@@ -59,6 +60,24 @@ def test_a_changed_artefact_is_refused(tmp_path: Path) -> None:
     wheelhouse(tmp_path / "two", OURS)
     with pytest.raises(Refusal, match="is no wheelhouse"):
         read(tmp_path / "two")
+
+
+@pytest.mark.parametrize(
+    ("name", "size", "text"),
+    [
+        ("SHA256SUMS", limits.ARTEFACT_SUMS_BYTES + 1, "SHA256SUMS has more than 1048576 bytes"),
+        (f"wheels/{OURS}", limits.ARTEFACT_BYTES, "wheels has more than 268435456 bytes"),
+    ],
+)
+def test_long_and_endless_files_are_refused(tmp_path: Path, name: str, size: int, text: str) -> None:
+    file = seal(wheelhouse(tmp_path, OURS, NATIVE)).folder / name
+    os.truncate(file, size)
+    with pytest.raises(Refusal, match=text):
+        read(tmp_path)
+    file.unlink()
+    os.mkfifo(file)
+    with pytest.raises(Refusal, match="no regular file"):
+        read(tmp_path)
 
 
 @pytest.mark.parametrize(
