@@ -241,13 +241,16 @@ class Greylist:
             (self._dns or self._decider).submit(request, on_verdict, time.monotonic() + deadline)
 
     def _without_node(self, mail: Mail, deadline: float) -> _Answer:
-        """The answer for a caller that has waited in vain, because the tick thread hangs."""
+        """The answer for a caller that has waited in vain, because the tick thread or the disk hangs."""
         if isinstance(request := self._begin(mail, deadline), Verdict):
             return request, None
         answers: SimpleQueue[_Answer] = SimpleQueue()
         error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
         self._decider.without_cluster(request, lambda *answer: answers.put(answer), error)
-        return answers.get()
+        try:
+            return answers.get(timeout=GRACE_SECONDS)
+        except Empty:  # The node's own table waits for the disk.
+            return self._decider.overdue(request, error), None
 
     def _logged(self, mail: Mail, verdict: Verdict | None, error: RaftclusterError | None) -> Verdict:
         """The verdict for a caller that has waited. Raises the error."""

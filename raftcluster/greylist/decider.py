@@ -228,6 +228,11 @@ class Decider:
             request.renew(current)
         self._decide_locally(request, on_verdict, error, partial(self.without_cluster, request, on_verdict, error))
 
+    def overdue(self, request: CheckRequest, error: RaftclusterError) -> Verdict:
+        """The verdict for a check that this node's own table does not decide in time."""
+        settings = request.current.settings
+        return self._undecided(request, settings, settings.without_cluster(), error)
+
     def _decide_locally(
         self, request: CheckRequest, on_verdict: OnVerdict, error: RaftclusterError, again: Callable[[], None]
     ) -> None:

@@ -83,6 +83,28 @@ def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Nod
     assert record.counters == ((b"node-1\0\0", 0, 1), (b"node-1*\0", 2, 2)), "counted apart, and not lost"
 
 
+@pytest.mark.parametrize(
+    ("settings", "action"),
+    [
+        ({"replicate": False, "on_unavailable": "pass"}, "pass"),
+        ({"replicate": False, "on_unavailable": "defer"}, "defer"),
+        ({"on_unavailable": "local"}, "pass"),
+    ],
+)
+def test_a_check_is_answered_while_the_disk_hangs(
+    node: Node, monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], action: str
+) -> None:
+    node.greylist.configure(settings)
+    node.host.failure = CUT
+    thawed = threading.Event()
+    monkeypatch.setattr(api, "GRACE_SECONDS", 0.01)
+    monkeypatch.setattr(node.rows, "write", lambda rows: thawed.wait(30))
+    try:
+        assert told(node.check(deadline=0.05)) == (action, "outcome-unknown", True)
+    finally:
+        thawed.set()
+
+
 def test_records_of_the_cluster_count_in_local_decisions(node: Node) -> None:
     began = node.host.now
     node.check()
