@@ -3,6 +3,9 @@
 A node raises the term only after a majority has said that it would get their votes (pre-vote), and nodes give no vote
 while they hear a leader. So a node that was cut off, or removed, does not depose a healthy leader. A leader whose majority has
 been answering late does not count as heard.
+
+All followers notice such a leader by the same append, and ask for pre-votes at once. So that they do not split the vote, only the
+one with the longest log, then the greatest id, goes on.
 """
 
 from __future__ import annotations
@@ -31,11 +34,13 @@ class Election:
         sticky_seconds: float,
         *,
         sticky: bool,
+        tie_break: bool,
     ) -> None:
         self._engine, self._send, self._now = engine, ports.send, ports.now
         self._is_receiving = ports.is_receiving
         self._linked, self._tell_term = linked, tell_term
         self._sticky_seconds, self._sticky = sticky_seconds, sticky
+        self._tie_break = tie_break
         self.leader_heard = NEVER
         """When the last append of the current term arrived."""
         self.transfer_term = -1
@@ -46,6 +51,8 @@ class Election:
         """When the first and the last of a series of probes were granted."""
         self._round = 0
         self._grants: set[str] = set()
+        self._withdrawn = (-1, NEVER)
+        """The term and the time at which this node last gave up its round for another voter's."""
 
     def on_append(self, *, is_late: bool) -> None:
         """Note an append of the current term."""
@@ -81,8 +88,9 @@ class Election:
         engine = self._engine
         self._round += 1
         self._grants = set()
-        for peer in sorted(engine.others & self._linked):
-            self._ask(peer, self._round)
+        if self._now() - self._withdrawn[1] >= limits.HEARTBEAT_SECONDS:  # Else the other's vote request is under way.
+            for peer in sorted(engine.others & self._linked):
+                self._ask(peer, self._round)
         return self._has_majority()
 
     def _ask(self, peer: str, number: int) -> None:
@@ -105,6 +113,8 @@ class Election:
         if message["term"] <= engine.term:
             self._tell_term(peer)
             return
+        if engine.is_campaign_due and self._tie_break:
+            return
         _, index, term = engine.journal.last
         if self._refuses_votes():
             if message["round"] != PROBE and peer in engine.others and not engine.is_leader:
@@ -113,6 +123,14 @@ class Election:
             return  # This node's line is slow, and another leader would only begin again.
         elif (message["last_term"], message["index"]) >= (term, index):
             self._send(peer, {"type": "pre_vote_grant", "round": message["round"], "term": message["term"]})
+            if message["round"] != PROBE and (message["last_term"], message["index"], peer) > (term, index, engine.me):
+                self._withdraw()
+
+    def _withdraw(self) -> None:
+        """Let the grants of this node's round lapse. Once in a term, since the other voter may never reach a majority."""
+        if self._tie_break and self._withdrawn[0] != self._engine.term:
+            self._withdrawn = (self._engine.term, self._now())
+            self._round += 1
 
     def on_pre_vote_grant(self, peer: str, message: Message) -> None:
         """Count the grant, and campaign once a majority has given one."""

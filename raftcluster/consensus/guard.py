@@ -58,6 +58,7 @@ GUARDS = {
     "stalled_write": "a leader resigns when a majority has long had an entry that its own disk lacks",
     "stalled_apply": "a leader resigns when it has long applied nothing of what is committed",
     "slow_leader": "a leader whose majority keeps answering late is replaced, if a faster majority exists",
+    "tie_break": "of voters that ask for pre-votes at the same moment, one campaigns",
     "bridge": "a voter that reaches all others replaces a leader that does not",
     # Cluster time
     "late_time": "within a term the time heard never falls behind its slowest possible course",
@@ -95,7 +96,13 @@ class Guard:
         self.linked: set[str] = set()
         """Peers with a link, whether they are members or not."""
         self.election = Election(
-            engine, ports, self.linked, self._tell_term, timing.election_min, sticky=self.is_on("sticky")
+            engine,
+            ports,
+            self.linked,
+            self._tell_term,
+            timing.election_min,
+            sticky=self.is_on("sticky"),
+            tie_break=self.is_on("tie_break"),
         )
         self.full = False
         """The disk is full: this node takes heartbeats but no entries, which bounds what waits in memory."""
@@ -125,6 +132,9 @@ class Guard:
     def may_campaign(self) -> bool:
         """True if an election needs no pre-vote: the leader has asked for it."""
         return self.election.transfer_term == self._engine.term or not self.is_on("pre_vote")
+
+    def is_leader_slow(self) -> bool:
+        return self.election.is_leader_slow
 
     def start_pre_vote(self) -> bool:
         return self.election.start_pre_vote()

@@ -180,6 +180,7 @@ class EngineGuard(Protocol):
 
     def is_on(self, guard: str) -> bool: ...
     def may_campaign(self) -> bool: ...
+    def is_leader_slow(self) -> bool: ...
     def on_engine_message(self, peer: str, message: Message) -> None: ...
     def on_appends_sent(self) -> None: ...
     def start_pre_vote(self) -> bool: ...
@@ -233,7 +234,7 @@ class Engine(_SyncObj):  # type: ignore[misc]
         self._feed, self._apply, self._may_apply = feed, apply, may_apply
         self._election_min, self._election_max = timing.election_min, timing.election_max
         self._peers: dict[str, EnginePeer] = {}
-        self._campaign_now = False
+        self._campaign_term = -1
         conf = _engine.SyncObjConf(
             autoTick=False,
             journalFile=journal,
@@ -347,8 +348,13 @@ class Engine(_SyncObj):  # type: ignore[misc]
 
     def campaign(self) -> None:
         """Let the next tick start an election."""
-        self._campaign_now = True
+        self._campaign_term = self.term
         self._SyncObj__raftElectionDeadline = 0.0
+
+    @property
+    def is_campaign_due(self) -> bool:
+        """True from `campaign` until the next tick or term."""
+        return self._campaign_term == self.term
 
     def request_campaign(self, target: str | None) -> bool:
         """Ask `target`, or the follower with the longest log, to campaign at once. False if it has not caught up."""
@@ -387,10 +393,11 @@ class Engine(_SyncObj):  # type: ignore[misc]
     def _may_campaign(self, deadline: float, now: float) -> tuple[bool, float]:
         """Return whether this tick may start an election, and the election deadline to keep if it may not."""
         guard = self.guard
-        campaign, self._campaign_now = self._campaign_now, False
+        campaign, self._campaign_term = self.is_campaign_due, -1
         if not self._SyncObj__otherNodes and self.me in self.journal.voters():
             return True, deadline
-        if deadline >= now:
+        # An append moves the deadline, and so calls a campaign off. That of a slow leader must not.
+        if deadline >= now and not (campaign and guard.is_leader_slow()):
             return False, deadline
         if guard.is_on("only_voters") and self.me not in self.journal.voters():
             return False, now + self.conf.raftMaxTimeout

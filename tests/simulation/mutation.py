@@ -115,6 +115,17 @@ def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
     return lab.term("n2") > term
 
 
+def followers_that_ask_at_once(disabled: list[str]) -> bool:
+    """The leader is gone, and the pre-votes of n2 and n3 cross: one of them must win the next term."""
+    lab = GuardedLab(THREE, disabled=disabled)
+    lab.elect("n1", ["n2"])
+    lab.flow(THREE)
+    lab.crash("n1")
+    lab.beat("n2", "n3", seconds=20.0)
+    lab.flow(["n2", "n3"], rounds=3, seconds=0.001)
+    return not (lab.is_leader("n2") or lab.is_leader("n3"))
+
+
 def node_that_was_isolated(disabled: list[str]) -> bool:
     """n3 hears nobody for ten seconds, and is back: the term must not have risen for that."""
     lab = GuardedLab(THREE, disabled=disabled)
@@ -297,6 +308,7 @@ SCHEDULES: Final[dict[str, Schedule]] = {
     "tell_term": hazard(test_hazards.test_a_deposed_leader_learns_the_new_term),
     "pre_vote": node_that_was_isolated,
     "sticky": leader_heard_by_all_but_one,
+    "tie_break": followers_that_ask_at_once,
     "one_change": hazard(test_hazards.test_one_change_of_the_voters_at_a_time),
     "no_op_first": removal_before_an_entry_of_the_term,
     "caught_up": voter_that_is_far_behind,
