@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from raftcluster import limits
 from raftcluster.consensus.operations import Operation, Result, encode_operation
 from raftcluster.consensus.ports import Observer
@@ -386,3 +388,20 @@ def test_a_member_that_makes_no_progress_does_not_keep_the_log() -> None:
     lab.flow(["n1", "n2"], rounds=4)
     lab.compact("n1")
     assert leader.journal.first_index > at
+
+
+@pytest.mark.parametrize(("is_late", "terms"), [(True, 1), (False, 0)])
+def test_only_a_leader_that_is_not_slow_calls_a_campaign_off(is_late: bool, terms: int) -> None:
+    """An append arrives between the last grant of a pre-vote and the next tick."""
+    lab = GuardedLab(THREE)
+    lab.elect("n1", ["n2"])
+    lab.flow(THREE)
+    term = lab.term("n2")
+    lab.beat("n1")
+    append = lab.take("n1", "n2")[-1] | {"time": 10_000.0, "fresh": 0.0 if is_late else 10_000.0}
+    lab.deliver("n1", "n2", append)
+    lab.clock.now += 2 * limits.STALL_SECONDS
+    lab.nodes["n2"].engine.campaign()
+    lab.deliver("n1", "n2", append)
+    lab.tick("n2")
+    assert (lab.term("n2") - term, lab.errors) == (terms, [])
