@@ -149,7 +149,8 @@ class Replica:
         elif kind.startswith("read_"):
             self.queries.on_message(peer, message)
         elif kind == "transfer":
-            if self.engine.is_leader:  # two nodes that take each other for the leader would send it to and fro
+            # Two nodes that take each other for the leader would send it to and fro, and two successors would split the vote.
+            if self.engine.is_leader and not self.leadership.is_transferring:
                 self.leadership.transfer(message["target"])
         else:
             offer = self.guard.on_peer_message(peer, message)

@@ -405,3 +405,16 @@ def test_only_a_leader_that_is_not_slow_calls_a_campaign_off(is_late: bool, term
     lab.deliver("n1", "n2", append)
     lab.tick("n2")
     assert (lab.term("n2") - term, lab.errors) == (terms, [])
+
+
+def test_a_leader_has_one_successor_campaign_of_several_that_ask() -> None:
+    """Each was asked to campaign, they split the vote, and the former leader was elected again."""
+    lab = GuardedLab(THREE)
+    lab.elect("n1", ["n2"])
+    lab.flow(THREE)
+    for node in ("n2", "n3"):
+        assert lab.nodes[node].leadership.transfer(node)
+        lab.give(node, "n1")
+        lab.tick("n1")
+    asked = [node for node in ("n2", "n3") for message in lab.take("n1", node) if message["type"] == "timeout_now"]
+    assert asked == ["n2"]
