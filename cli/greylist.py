@@ -34,6 +34,7 @@ from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_clien
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
+_REST = 2.0  # times the duration of a page, so that the node is free for most checks
 _REST_SECONDS = 0.15  # at most, between two pages of a list
 
 selection_options = options(
@@ -145,7 +146,7 @@ def list_(limit: int | None, **selection: Any) -> None:
         start = time.monotonic()
         shown = control().greylist.records.show(after=after, **selection)
         if shown["next"]:  # A page is work for the node, which most checks should not meet.
-            time.sleep(min(time.monotonic() - start, _REST_SECONDS))
+            time.sleep(min(_REST * (time.monotonic() - start), _REST_SECONDS))
         return shown
 
     found = pages(page, "records")
