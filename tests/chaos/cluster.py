@@ -33,7 +33,7 @@ SETTINGS = {"delay": RULES.delay, "window": 6 * 3600, "life": 7 * 24 * 3600}
 
 
 class Cluster:
-    """`size` members and a spare host. Use as a context manager; entering starts all, leaving ends all. Root only.
+    """`size` members, a spare host, and a host for copies. Use as a context manager; entering starts all, leaving ends all. Root only.
 
     Not thread-safe.
     """
@@ -59,10 +59,12 @@ class Cluster:
         self._directory = directory
         self._never = threading.Event()
         self._running = ExitStack()
-        self.network = Network(size + 1, directory, seed)
+        self.network = Network(size + 2, directory, seed)
         self.nodes: list[NodeProcess] = []
         """The members."""
         self.spare: NodeProcess | None = None
+        self.copy_host: NodeProcess
+        """Never a member: it runs copies of members' data directories."""
         self._volumes: Callable[[int], Volume] = lambda number: self._volume(number, size if faulty_disks else 0)
 
     def _volume(self, number: int, faulty: int) -> Volume:
@@ -78,6 +80,7 @@ class Cluster:
                 node = NodeProcess(self.network, number, self._volumes(number), self._directory)
                 starting.callback(node.close)
                 self.nodes.append(node)
+            self.copy_host = self.nodes.pop()
             self.spare = self.nodes.pop()
             self._start()
             self._running = starting.pop_all()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+import os
 import sys
 import time
 from collections.abc import Sequence
@@ -18,10 +19,11 @@ from queue import SimpleQueue
 from typing import Any
 
 import raftcluster
-from raftcluster import Node, Verdict
+from raftcluster import Node, Verdict, failpoints
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machine import ReadTables
+from raftcluster.membership.address_change import readdress
 from tests.chaos.clients import CLIENTS, Client
 from tests.chaos.ledger import NAME as LEDGER
 from tests.chaos.ledger import PAGE, Ledger, read_page
@@ -67,6 +69,9 @@ class Driver:
             machines=[Ledger()],
             firewall=False,
         )
+
+    def readdress(self, address: str, port: int) -> None:
+        readdress(self._directory, listen=(address, port))
 
     def open(self) -> str:
         """Open the node, without waiting for a leader; its id."""
@@ -125,6 +130,23 @@ class Driver:
         """Leader, last entry, applied entry, and whether certificates are as they will stay."""
         status = self.node.status()
         return [status["leader"], status["last_index"], status["applied_index"], self.node.certs.show().pending is None]
+
+    def failure(self) -> str:
+        """The reason for which the node has stopped; empty while it runs."""
+        return str(self.node.failure or "")
+
+    def links(self) -> dict[str, Any]:
+        """Id -> the host at which this node has that member, for all that are linked."""
+        mesh = self.node.mesh
+        return {peer: mesh.peers[peer].address[0] for peer in mesh.links()}
+
+    def dated(self) -> bool:
+        """Whether the certificates in force are valid by this process's clock, and no others are on their way."""
+        shown = self.node.certs.show()
+        return shown.pending is None and all(c.not_before <= time.time() <= c.not_after for c in shown.certificates)
+
+    def rotate(self) -> int:
+        return self.node.certs.rotate()
 
     def invite(self, name: str) -> str:
         return str(self.node.members.invite(name))
@@ -234,6 +256,8 @@ def _page_after(after: str) -> Any:
 def main() -> None:
     directory, name, incarnation, history = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    # The minting child gets no environment, and would have the machine's clock instead of this host's.
+    failpoints.environment = lambda: {k: v for k, v in os.environ.items() if "FAKE" in k or k == "LD_PRELOAD"}
     driver = Driver(Path(directory), name, Recorder(Path(history), f"{name}.{incarnation}"))
     for line in sys.stdin:
         number, command, *arguments = json.loads(line)

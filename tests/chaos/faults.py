@@ -6,18 +6,21 @@ tested something is worth nothing.
 
 from __future__ import annotations
 
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from raftcluster import OutcomeUnknown, Unavailable
 from tests.chaos.cluster import START_SECONDS, Cluster
-from tests.chaos.nodes import NodeProcess, Refused
+from tests.chaos.nodes import PORT, NodeProcess, Refused
 from tests.chaos.volumes import FaultyVolume
 from tests.support.helpers import eventually
 
 FELT_SECONDS = 90.0
 DAY_SECONDS = 86400.0
+AHEAD_DAYS = 100
+"""More than the life of a certificate."""
 STEP_DOWN_SECONDS = 60.0
 SLOW_SECONDS = (0.05, 0.2, 0.5)
 
@@ -152,8 +155,8 @@ def half_broken(rule: dict[str, Any], counted: str) -> Fault:
     return harm
 
 
-def _others_go_on(cluster: Cluster, node: NodeProcess) -> None:
-    """Wait until another node leads, and has committed more than was written before."""
+def _others_go_on(cluster: Cluster, node: NodeProcess | None = None) -> None:
+    """Wait until a member other than `node` leads, and has committed more than was written before."""
     others = [other for other in cluster.nodes if other is not node]
     written = max(cluster.ask(other, "status")["last_index"] for other in others)
 
@@ -161,7 +164,7 @@ def _others_go_on(cluster: Cluster, node: NodeProcess) -> None:
         states = [cluster.ask(other, "status") for other in others]
         return any(each["role"] == "leader" and each["commit_index"] > written for each in states)
 
-    eventually(goes_on, STEP_DOWN_SECONDS, f"the others go on without {node.name}")
+    eventually(goes_on, STEP_DOWN_SECONDS, f"{[other.name for other in others]} go on")
 
 
 def _all_links(cluster: Cluster, rule: dict[str, Any]) -> Links:
@@ -193,6 +196,45 @@ def clock(offset: str, seconds: float) -> Fault:
         eventually(lambda: off_by(node, 0), FELT_SECONDS, f"the clock of {node.name} is right")
 
     return wrong
+
+
+def renewal(cluster: Cluster) -> Iterator[None]:
+    """All clocks jump beyond the end of the certificates, which are renewed, and back to before the new ones begin. A node that
+    restarts then must link, and the cluster must renew them again by itself."""
+    _set_clocks(cluster, AHEAD_DAYS)
+    # The leader would wait until the expired generation is a minute old.
+    cluster.retried(lambda: _are_dated(cluster) or cluster.leader().ask("rotate"), "a renewal begins")
+    eventually(lambda: _are_dated(cluster), FELT_SECONDS, "certificates of that day")
+    _others_go_on(cluster)
+    yield
+    node = cluster.target()
+    cluster.losing(node, "SIGKILL")
+    node.kill()
+    _set_clocks(cluster, 0)
+    node.start(cluster.seed)
+    eventually(lambda: _are_dated(cluster), START_SECONDS, "certificates of today")
+    eventually(lambda: _is_linked(cluster, node), FELT_SECONDS, f"{node.name} is linked")
+    _others_go_on(cluster)
+
+
+def _set_clocks(cluster: Cluster, days: int) -> None:
+    for node in cluster.nodes:
+        node.set_clock(f"+{days}d")
+    eventually(
+        lambda: all(off_by(node, days * DAY_SECONDS) for node in cluster.able()),
+        FELT_SECONDS,
+        f"all clocks are {days} days ahead",
+    )
+
+
+def _are_dated(cluster: Cluster) -> bool:
+    return all(cluster.ask(node, "dated") for node in cluster.nodes)
+
+
+def _is_linked(cluster: Cluster, node: NodeProcess) -> bool:
+    """Whether all other members have a link to it, and know it at its own address."""
+    others = [other for other in cluster.nodes if other is not node]
+    return all(cluster.ask(other, "links").get(node.id) == node.address for other in others)
 
 
 def off_by(node: NodeProcess, seconds: float) -> bool:
@@ -325,6 +367,27 @@ def _remove(remover: NodeProcess, node: NodeProcess) -> None:
             raise
 
 
+def clone(cluster: Cluster) -> Iterator[None]:
+    """A copy of a member's directory runs on another host, with clients of its own. It must stop, and its original go on."""
+    node, copy = cluster.target(), cluster.copy_host
+    copy.launch()
+    node.pause()
+    shutil.copytree(node.data, copy.data, ignore=shutil.ignore_patterns("*.sock"))
+    node.resume()
+    copy.ask("readdress", copy.address, PORT)
+    _others_go_on(cluster)
+    eventually(lambda: _is_linked(cluster, node), FELT_SECONDS, f"{node.name} is linked")
+    copy.open(cluster.seed)
+    failure = eventually(lambda: copy.ask("failure"), FELT_SECONDS, f"the copy of {node.name} stops")
+    assert f"a copy of its data directory at {copy.address}" in failure, failure
+    yield
+    copy.kill()
+    copy.forget()
+    assert not (failure := node.ask("failure")), f"{node.name} has stopped beside its copy: {failure}"
+    eventually(lambda: _is_linked(cluster, node), FELT_SECONDS, f"{node.name} is linked at its own address")
+    _others_go_on(cluster)
+
+
 def snapshot(cluster: Cluster) -> Iterator[None]:
     """A node is away until no possible leader has the entries that it lacks: only a snapshot can help it."""
     leader = cluster.leader()
@@ -360,6 +423,7 @@ KINDS = (
     Kind("clock -1 h", clock("-1h", -3600), (1, 2), (3, 10)),
     Kind("clock +1 d", clock("+1d", DAY_SECONDS), (1, 2), (3, 10)),
     Kind("clock -1 d", clock("-1d", -DAY_SECONDS), (1, 2), (3, 10)),
+    Kind("clocks across a renewal", renewal, (0, 0.5), (3, 10)),
     Kind("disk full", full, (0.5, 1.5), (2, 10)),
     Kind("fsync EIO", fsync_error, (0.2, 0.5), (1, 5)),
     Kind("slow disk", slow_disk, (1.5, 2.5), (3, 15)),
@@ -367,5 +431,6 @@ KINDS = (
     Kind("leader transfer", transfer, (0, 0.1), (0, 1)),
     Kind("add member", add, (0, 0), (3, 15)),
     Kind("remove member", remove, (0, 0), (1, 5)),
+    Kind("clone", clone, (0, 0), (1, 5)),
     Kind("snapshot catch-up", snapshot, (0, 0), (0, 1)),
 )

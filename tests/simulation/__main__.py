@@ -32,6 +32,7 @@ from tests.simulation import counting, soak, targets
 from tests.simulation.faults import KINDS
 from tests.simulation.mutation import killed_by
 from tests.simulation.profiles import PROFILES
+from tests.simulation.resident import DATE_CHECKS
 from tests.simulation.simulation import LIGHT, Outcome, simulate
 
 CI_SEEDS: Final = 1_000
@@ -147,7 +148,7 @@ def arguments() -> argparse.Namespace:
         nargs="+",
         default=[],
         metavar="GUARD",
-        choices=sorted([*GUARDS, *witness.CHECKS, *sentinel.CHECKS]),
+        choices=sorted([*GUARDS, *witness.CHECKS, *sentinel.CHECKS, *DATE_CHECKS]),
         help="guards to leave out",
     )
     parser.add_argument(

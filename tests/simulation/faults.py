@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from raftcluster.consensus.voter_set import VoterChange
+from raftcluster.transport.certificates import LEAF_DAYS
 from tests.simulation.network import Network
 from tests.simulation.process import Process
 from tests.simulation.profiles import Options
@@ -15,6 +16,7 @@ from tests.simulation.residents import Residents
 from tests.simulation.world import World
 
 DAY: Final = 86_400.0
+BEYOND_CERTIFICATES: Final = (LEAF_DAYS + 10) * DAY
 
 KINDS: Final = (
     "partitions",
@@ -42,6 +44,7 @@ KINDS: Final = (
     "narrow links",
     "stopped by their disk",
     "clock jumps",
+    "renewals by a wrong clock",
     "leadership transfers",
     "voters added",
     "voters removed",
@@ -97,6 +100,8 @@ class Faults:
         self._world.tell("", "-- healing")
         if self._residents is not None and self._options.destroyed:
             self._residents.destroy()
+        if self._residents is not None and self._options.dated:
+            self._residents.set_clocks(self._names, 0.0)
         self._network.healing = True
         self._network.delays = "lan"
         self._world.read_seconds = 1e-6
@@ -322,6 +327,18 @@ class Faults:
             self._count("clock jumps")
             process.wall_offset = random.choice((-DAY, DAY, 30.0, -30.0))
         self._world.after(random.uniform(1.0, 8.0), self._jump)
+
+    def _wrong_dates(self) -> None:
+        """The clocks of all, of the leader or of some jump beyond the dates of the certificates and back. A renewal begins
+        meanwhile: the operator's, since the leader waits a minute before it replaces what has expired."""
+        world, random, residents, leader = self._world, self._world.random, self._residents, self._leader()
+        assert residents is not None
+        some = random.sample(self._names, random.randint(1, len(self._names)))
+        names = random.choice((self._names, self._names, [leader.name] if leader else some, some))
+        self._count("clock jumps")
+        residents.set_clocks(names, random.choice((1, 1, 1, -1)) * BEYOND_CERTIFICATES)
+        world.after(random.choice((0.0, random.uniform(0.0, 2.0))), self._rotate)
+        world.after(random.uniform(0.5, 9.0), partial(residents.set_clocks, names, 0.0))
 
     # ---- the administrator
 

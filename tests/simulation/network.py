@@ -91,6 +91,8 @@ class Network:
         self._links: dict[tuple[str, str], Connection] = {}
         """(end, peer) -> the connection that this end uses."""
         self._dialling: set[tuple[str, str]] = set()
+        self._newest: dict[frozenset[str], Connection] = {}
+        """By its ends, also before they know of it."""
 
     # ---- sending
 
@@ -210,7 +212,7 @@ class Network:
         caller, callee, world = self._endpoints[dialler], self._endpoints[acceptor], self._world
         first = world.time + world.random.uniform(0.001, 0.02)
         second = first + world.random.uniform(0.0, 0.02)
-        connection = Connection(dialler, acceptor, first)
+        connection = self._newest[frozenset((dialler, acceptor))] = Connection(dialler, acceptor, first)
         incarnations = (caller.incarnation, callee.incarnation)
 
         def come_up(end: str) -> None:
@@ -304,6 +306,11 @@ class Network:
     def reachable(self, one: str, other: str) -> bool:
         """Whether a new link can be made."""
         return self.open(one, other) and self.admits(one, other)
+
+    def is_connected(self, end: str, peer: str) -> bool:
+        """Whether `end` has a link to `peer`, or is about to."""
+        newest = self._newest.get(frozenset((end, peer)))
+        return (end, peer) in self._links or (newest is not None and newest.alive)
 
     def drop(self, end: str, peer: str) -> None:
         """`end` closes its link to `peer`, for the other end to notice."""

@@ -56,6 +56,8 @@ class Options:
     """Whether there is one fault, which stays until the healing: all processes that it spares must make progress meanwhile."""
     residents: bool = False
     """Whether members, their certificates and links are those of the cluster's record, as the product's reconciler has it."""
+    dated: bool = False
+    """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `residents`."""
     destroyed: bool = False
     """Whether the cluster is dismantled in the end."""
     healed: float = HEALED_SECONDS
@@ -249,6 +251,19 @@ def _members(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _renewal(random: Random) -> Options:
+    """Wall clocks jump by more than a certificate's life and back, and a renewal falls between: alone, or among other faults."""
+    if random.random() < 0.5:
+        options = _lasting(random, ("wrong dates",))
+    else:
+        faults = (*PARTITIONS, *CRASHES, "transfer", *("wrong dates",) * 8)
+        options = replace(_members(random), faults=faults, destroyed=False)
+    return replace(
+        options, voters=1, spares=random.choice((2, 2, 4)), residents=True, dated=True, operations_per_second=4.0,
+        seconds=16.0, sweep=2.0, healed=150.0,
+    )  # fmt: skip
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -268,6 +283,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "half_broken": _half_broken,
     "lame": _lame,
     "members": _members,
+    "renewal": _renewal,
 }
 
 

@@ -3,11 +3,13 @@
 What the product's reconciler does with threads, a keystore and TLS is done here in virtual time: `step` reads the tables that
 this process has applied, asks `lifecycle.decide`, and carries out what it says, one command to the log at a time. A
 certificate is a number, its pin is that of `tests.support.cluster_log`, and two processes link when each trusts, and has the pin
-of, what the other presents.
+of, what the other presents. Its date is that of the minter's wall clock, and stands in the root; as between real members, dates
+keep no two from linking.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,7 +43,9 @@ from raftcluster.membership.decisions import decide, peers
 from raftcluster.membership.manifests import is_endorsed, link_digest, majority
 from raftcluster.membership.reconciler import OVERTAKEN
 from raftcluster.membership.tables import ClusterView
-from tests.simulation.process import Process
+from raftcluster.node.voters import EngineVoters
+from raftcluster.transport.certificates import BACKDATED, LEAF_DAYS
+from tests.simulation.process import EPOCH_MS, Process
 from tests.support.cluster_log import key, minting, pin, vouch
 
 if TYPE_CHECKING:
@@ -53,14 +57,26 @@ SEEK_SECONDS: Final = 5.0
 PATIENCE_SECONDS: Final = 2.0
 CRASHES: Final = 0.01
 """How often a process dies after it has done something, and before it has done the next."""
+BACKDATED_MS: Final = 1000 * BACKDATED.total_seconds()
+DATE_CHECKS: Final = {
+    "expired": "certificates that have expired are renewed, whatever cluster time has passed",
+    "postdated": "so are certificates that are not valid yet",
+    "clock_ahead": "a leader whose clock is ahead of a quorum's mints nothing",
+}
+"""The fields of `NodeState` by which the product meets wrong clocks. One that is switched off is never true."""
+
+
+def date_of(root: bytes) -> float:
+    """The wall clock of a generation's minter, in milliseconds."""
+    return float(root.partition(b"@")[2] or EPOCH_MS)
 
 
 class Resident:
     """See the module's text. The fields of the first part are on its disk, those of the second end with the process."""
 
-    def __init__(self, process: Process, residents: Residents) -> None:
+    def __init__(self, process: Process, residents: Residents, disabled: Collection[str]) -> None:
         self.process, self._all, self._world = process, residents, process.world
-        self.name = process.name
+        self.name, self._disabled = process.name, disabled
         self.requests: dict[int, bytes] = {}
         self.stored: set[int] = set()
         self.rooted: set[int] = set()
@@ -162,8 +178,21 @@ class Resident:
             endorsed=ending is not None and is_endorsed(voters, list(ending.signatures)),
             recorded=self.recorded,
             destroying_s=0.0 if self._destroying is None else now - self._destroying,
-            founder=self._all.founder == self.name,
+            founder=self._all.founder == self.name, **self._dates(),
         )  # fmt: skip
+
+    def _dates(self) -> dict[str, Any]:
+        replica = self.process.replica
+        assert replica is not None
+        if not self.process.options.dated:
+            return {}
+        found = {**self.validity(), "clock_ahead": EngineVoters._status(replica, ()).clock_ahead}
+        return {check: value for check, value in found.items() if check not in self._disabled}
+
+    def validity(self) -> dict[str, bool]:
+        """The faults of the presented certificate, by this host's clock."""
+        age = self.process.wall() - self._all.dates[self.presented]
+        return {"expired": age > LEAF_DAYS * 86_400_000, "postdated": age < -BACKDATED_MS}
 
     def _perform(self, action: Action, view: ClusterView) -> None:
         match action:
@@ -174,8 +203,9 @@ class Resident:
                 self.on_disk.add(number)
                 self._propose(["csr", number, self.name, self.requests[number]])
             case Mint():
-                self._propose(minting(view))
-            case StoreGeneration(number, _, certificate):
+                self._mint(view)
+            case StoreGeneration(number, root, certificate):
+                self._all.dates[number] = date_of(root)
                 self.rooted.add(number)
                 self.on_disk.add(number)
                 if certificate is not None:
@@ -230,6 +260,13 @@ class Resident:
                 self._world.counts[f"alarm {action.code}"] += 1
             case _:
                 raise AssertionError(action)
+
+    def _mint(self, view: ClusterView) -> None:
+        command = minting(view)
+        if self.process.options.dated:
+            self._all.on_mint(self.process)
+            command[2] += b"@%d" % self.process.wall()
+        self._propose(command)
 
     def _endorse(self, sequence: int, digest: bytes) -> None:
         """On the disk, before it is said."""
@@ -332,6 +369,9 @@ class Resident:
         self.requests.pop(number, None)
         self.stored.add(number)
         self.rooted.update(roots)
+        self._all.dates |= {
+            each.number: date_of(each.root) for each in (view.active, view.pending) if each and each.root
+        }
         self.on_disk.update({*roots, number})
         self.presented, self.trusted, self.revision = number, roots, view.revision
         self.pins = {name: frozenset(member.pins) for name, member in peers(view, self.name).items()}

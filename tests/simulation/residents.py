@@ -2,24 +2,26 @@
 
 Checked here: who is shut out has no vote any more; each link of the chain is endorsed by a majority of the voters that the one
 before names; no node removes anything before a majority has signed the tombstone; and in the end the record, the
-engine's voters, the chain and the certificates agree, and each removed node knows it.
+engine's voters, the chain and the certificates agree, and each removed node knows it. Where certificates have dates: no clock that
+is ahead alone dates any, and in the end they are valid by every member's clock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
+from raftcluster.consensus.cluster_time import FRESH_MS
 from raftcluster.consensus.operations import Operation
 from raftcluster.machine import ReadTables
 from raftcluster.membership.manifests import is_endorsed
 from raftcluster.membership.records import SCHEMA
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from tests.simulation.checker import Checker
-from tests.simulation.process import Process
-from tests.simulation.resident import Resident
+from tests.simulation.process import EPOCH_MS, Process
+from tests.simulation.resident import BACKDATED_MS, Resident
 from tests.simulation.world import World
 from tests.support.cluster_log import genesis
 
@@ -45,9 +47,15 @@ Told = Callable[[list[Any] | None], None]
 class Residents:
     """See the module's text."""
 
-    def __init__(self, world: World, processes: Mapping[str, Process], founder: str, checker: Checker) -> None:
+    def __init__(
+        self, world: World, processes: Mapping[str, Process], founder: str, checker: Checker, disabled: Collection[str]
+    ) -> None:
         self._world, self._checker, self.founder = world, checker, founder
-        self.all = {name: Resident(process, self) for name, process in processes.items()}
+        self.all = {name: Resident(process, self, disabled) for name, process in processes.items()}
+        self.dates = {1: EPOCH_MS}
+        """Generation -> the wall clock of its minter."""
+        self._former_clocks: list[tuple[str, float, float]] = []
+        """(host, offset of its wall clock, until when)"""
         self.genesis = genesis([*FACTS, founder], self._host(founder))
         self.healed = False
         self.destroying = False
@@ -74,6 +82,23 @@ class Residents:
         """Something that must be so."""
         if not good:
             self._checker.violate("members", text)
+
+    def set_clocks(self, names: Collection[str], offset: float) -> None:
+        """The wall clocks of these hosts are off by about so many seconds from now on."""
+        self._world.tell("", f"-- the clocks of {list(names)} are off by {offset} s")
+        for name in names:
+            process = self.all[name].process
+            self._former_clocks.append((name, process.wall_offset, self._world.time))
+            process.wall_offset = offset + self._world.random.uniform(-0.5, 0.5)
+
+    def on_mint(self, minter: Process) -> None:
+        """Another host's clock must have reached the minter's date. Its news may be as old as a wall clock counts, and as late."""
+        since = self._world.time - 2 * FRESH_MS / 1000
+        clocks = [(name, offset) for name, offset, until in self._former_clocks if until >= since]
+        clocks += [(name, each.process.wall_offset) for name, each in self.all.items()]
+        lead_ms = 1000 * (minter.wall_offset - max(offset for name, offset in clocks if name != minter.name))
+        self.check(lead_ms < BACKDATED_MS, f"{minter.name} mints by a clock that is ahead of all others")
+        self._world.counts["renewals by a wrong clock"] += 1000 * abs(minter.wall_offset) > BACKDATED_MS
 
     def expects(self, code: str) -> bool:
         """Whether a command may meet this refusal."""
@@ -265,6 +290,8 @@ class Residents:
         if set(live) != {each.name for each in here}:
             return f"members are {sorted(live)}, here are {[each.name for each in here]}"
         for each in here:
+            if faults := [fault for fault, is_so in each.validity().items() if is_so]:
+                return f"the certificate of {each.name} is {faults[0]}"
             if each.trusted != (view.active.number,) or each.on_disk != {view.active.number}:
                 return f"{each.name} trusts {each.trusted}, and has {sorted(each.on_disk)} of {view.active.number}"
         replica = max(

@@ -10,18 +10,19 @@ from typing import Final
 
 from raftcluster import limits
 from raftcluster.consensus import pysyncobj_adapter
-from tests.simulation import damage, rollbacks
+from tests.simulation import clones, damage, rollbacks
 from tests.simulation.checker import Checker
 from tests.simulation.faults import Faults
 from tests.simulation.network import Network
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options, options_of
 from tests.simulation.progress import Progress
+from tests.simulation.resident import DATE_CHECKS
 from tests.simulation.residents import Residents
 from tests.simulation.workload import Workload
 from tests.simulation.world import World
 
-LIGHT: Final = dict.fromkeys(rollbacks.PROFILES, rollbacks.run) | dict.fromkeys(damage.PROFILES, damage.run)
+LIGHT: Final = {profile: kind.run for kind in (rollbacks, clones, damage) for profile in kind.PROFILES}
 """Profiles with checks of their own, on the cluster of `witnessed`."""
 
 NOTIFICATIONS: Final = 12
@@ -61,15 +62,16 @@ class Simulation:
         self.processes: dict[str, Process] = {}
         ring, compare = self.options.bounds.ring, self.options.compare
         self.checker = Checker(self.world, self.processes, founders, machines(), ring, compare, NOTIFICATIONS)
+        guards = [each for each in disabled if each not in DATE_CHECKS]
         for name in names:
-            self.processes[name] = Process(name, founders, self.world, self.options, self.checker, disabled)
+            self.processes[name] = Process(name, founders, self.world, self.options, self.checker, guards)
         self.network = Network(self.world, self.options, self.processes)
         for process in self.processes.values():
             process.network, process.peers = self.network, self.processes
         self.workload = Workload(self.world, self.options, self.processes, self.checker)
         self.residents: Residents | None = None
         if self.options.residents:
-            self.residents = residents = Residents(self.world, self.processes, founders[0], self.checker)
+            self.residents = residents = Residents(self.world, self.processes, founders[0], self.checker, disabled)
             self.network.admits, self.checker.record = residents.admits, residents.committed
         self.faults = Faults(
             self.world, self.options, self.processes, self.network, self.workload.burst, self.residents
@@ -94,6 +96,10 @@ class Simulation:
         self.begin()
         if self.residents is not None:
             self.residents.begin()
+            if self.options.dated:
+                for _ in range(self.options.spares):
+                    self.residents.admit()
+                self._until_healthy(list(self.processes))
         self.workload.begin()
         self.faults.begin()
         if self.options.lasting:

@@ -4,14 +4,35 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from dataclasses import replace
+
+import pytest
 
 from raftcluster.consensus.guard import GUARDS
 from tests.simulation.mutation import PROFILES, SCHEDULES
+from tests.simulation.profiles import options_of
+from tests.simulation.resident import DATE_CHECKS
+from tests.simulation.simulation import Simulation
 from tests.support import checkout
+
+RENEWALS = {
+    "expired": (2, 15.0, "is expired"),
+    "postdated": (0, 10.0, "is postdated"),
+    "clock_ahead": (1, 10.0, "mints by a clock that is ahead"),
+}
+"""Check -> a seed of the profile `renewal`, seconds that suffice for its healing, and its violation without the check."""
 
 
 def test_every_guard_is_missed_by_one_thing() -> None:
     assert sorted([*PROFILES, *SCHEDULES]) == sorted(GUARDS)
+
+
+@pytest.mark.parametrize("check", DATE_CHECKS)
+def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
+    seed, healed, violation = RENEWALS[check]
+    options = replace(options_of("renewal", seed), healed=healed)
+    assert Simulation("renewal", seed, options=options).run().violations == []
+    assert violation in Simulation("renewal", seed, options=options, disabled=[check]).run().violations[0]
 
 
 def test_the_mutation_score_is_all_of_all() -> None:

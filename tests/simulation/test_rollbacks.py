@@ -20,3 +20,8 @@ def test_a_seed_fails_without_the_check(check):
     profile, seed, violation = SEEDS[check]
     assert simulate(profile, seed).violations == []
     assert any(each.startswith(violation) for each in simulate(profile, seed, [check]).violations)
+
+
+def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
+    assert simulate("clone", 3).violations == []
+    assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")

@@ -28,12 +28,14 @@ TIMING = Timing(heartbeat=0.14, election_min=0.45, election_max=0.8, check_quoru
 
 
 class WitnessedNode:
-    """One node: `image` and `evidence` are its disk."""
+    """One node: `image` and `evidence` are its disk. `name` is its host's, and also its `id` unless it is a copy."""
 
     slow_until = 0.0
 
-    def __init__(self, name, cluster):
+    def __init__(self, name, cluster, original=None):
         self.name, self.cluster, self.world = name, cluster, cluster.world
+        self.id, self._hosts = original or name, {}
+        """Peer -> the host of its newest link."""
         self.image, self.evidence = MemoryDisk(), Evidence().to_value()
         self.up, self.incarnation = False, 0
 
@@ -42,7 +44,7 @@ class WitnessedNode:
         return self.world.time
 
     def start(self):
-        if self.up or self.name in self.evidence["excluded"]:
+        if self.up or self.id in self.evidence["excluded"]:
             return
         world, cluster = self.world, self.cluster
         world.tell(self.name, "starts")
@@ -51,7 +53,7 @@ class WitnessedNode:
         self.disk = Disk(world, self.image, "fast", lambda records: None, lambda: None)
         self.disk.healing = True
         ports = Ports(
-            send=lambda peer, message: cluster.network.send(self.name, peer, message, None),
+            send=lambda peer, message: cluster.network.send(self.name, self._hosts.get(peer, peer), message, None),
             post=self._post,
             fetch=lambda peer: self.later(0.02, partial(self._fetch, peer)),
             now=world.read,
@@ -61,7 +63,7 @@ class WitnessedNode:
         )
         stores = self.disk.log, self.disk.tables
         self.replica = Replica(
-            self.name, cluster.nodes, [Ledger()], *stores, ports, timing=TIMING, bounds=cluster.bounds
+            self.id, cluster.voters, [Ledger()], *stores, ports, timing=TIMING, bounds=cluster.bounds
         )
         reports = WitnessPorts(
             self._save,
@@ -95,15 +97,17 @@ class WitnessedNode:
             work()
             self._step_within(0.002)
 
-    def link_up(self, peer):
+    def link_up(self, host):
+        peer = self.cluster.nodes[host].id
+        self._hosts[peer] = host
         self.run(lambda: self.witness.link_up(peer, messages.ADDED))
 
-    def link_down(self, peer):
-        self.run(lambda: self.witness.link_down(peer))
+    def link_down(self, host):
+        self.run(lambda: self.witness.link_down(self.cluster.nodes[host].id))
 
     def receive(self, peer, message, note):
         try:
-            self.run(lambda: self.witness.deliver(peer, message))
+            self.run(lambda: self.witness.deliver(self.cluster.nodes[peer].id, message))
         except FrameError as error:
             self.world.tell(self.name, f"drops {peer}: {error}")
             self.cluster.network.drop(self.name, peer)
@@ -143,7 +147,7 @@ class WitnessedNode:
             self.world.counts["snapshots"] += installed
             self._post(partial(self.replica.snapshot_done, installed))
 
-        other = self.cluster.nodes[peer]
+        other = self.cluster.nodes[self._hosts.get(peer, peer)]
         if other.up and (snapshot := other.disk.tables.snapshot()):
             self.disk.tables.install(snapshot.index, snapshot.anchor, list(snapshot.chunks), finish)
             self.disk.kick()
@@ -159,6 +163,7 @@ class WitnessedCluster:
         pysyncobj_adapter.use_clock(world.read)
         self.world, self.disabled, self.bounds = world, disabled, Bounds(keep_entries=keep_entries)
         self.nodes = {f"n{number}": kind(f"n{number}", self) for number in range(1, size + 1)}
+        self.voters = list(self.nodes)
         self.network = Network(world, Options(voters=size), self.nodes)
         self.acknowledged = []
         self._number = 0

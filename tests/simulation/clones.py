@@ -1,0 +1,84 @@
+"""Runs in which a copy of a member's disk runs beside its original, and gets links that the original has lost.
+
+The mesh refuses a copy while its original answers. That takes sockets and threads, so `./run chaos --only clone` tries it, and here
+a peer simply links with one of the two at a time. What is left is the witness's: the original is cut off from some peers, and the copy
+takes its place there. The other members stay connected, and in the end:
+
+* each change at them has succeeded within the time of the rule of progress;
+* they have all that was acknowledged, in one order, and none of them is excluded;
+* the copy has stopped, and all of them name the member, whose original stops too: no peer can tell which of the two is the copy.
+"""
+
+from __future__ import annotations
+
+from tests.simulation import progress
+from tests.simulation.rollbacks import PATIENCE, RECEIPT_SECONDS, are_alike, snapshot
+from tests.simulation.witnessed import WitnessedCluster, WitnessedNode
+from tests.simulation.world import World
+
+PROFILES = ("clone",)
+
+
+def run(profile: str, world: World, disabled) -> list[str]:
+    """The violations of one run."""
+    random = world.random
+    cluster = WitnessedCluster(world, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
+    network, members = cluster.network, list(cluster.nodes.values())
+    for node in members:
+        node.start()
+    if not all(cluster.write(PATIENCE) for _ in range(random.randint(1, 3))):
+        return ["liveness: nothing is acknowledged before the copy"]
+    leaders = [node for node in members if node.replica.engine.is_leader]
+    original = random.choice(leaders if leaders and world.chance(0.5) else members)
+    others = [node for node in members if node is not original]
+    copy = cluster.nodes["copy"] = WitnessedNode("copy", cluster, original.id)
+    copy.image, copy.evidence = snapshot(original)
+    found = []
+
+    def work(most):
+        for _ in range(random.randint(1, most)):
+            if not cluster.write(progress.SECONDS, others):
+                found.append(f"progress: a change has no result after {progress.SECONDS} s")
+
+    def admits(one, other):
+        ends = {one, other} & {original.name, copy.name}
+        if len(ends) != 1:
+            return not ends
+        (peer,), (rival,) = {one, other} - ends, {original.name, copy.name} - ends
+        return not network.is_connected(peer, rival)
+
+    work(4)
+    cluster.wait(RECEIPT_SECONDS)
+    network.admits = admits
+    world.counts["clones"] += 1
+    copy.start()
+    for peer in random.sample(others, random.randint(1, len(others))):
+        network.block(peer.name, original.name)
+        network.block(original.name, peer.name)
+    end = world.time + 8.0
+    while world.time < end and not found:
+        work(2)
+        cluster.write(0.3, [original, copy])
+        cluster.wait(random.uniform(0, 0.5))
+    network.unblock()
+
+    def unnoticed():
+        unaware = [node.name for node in others if original.id not in node.witness.evidence.excluded]
+        return [
+            f"unnoticed: {names} {what}"
+            for names, what in (([n.name for n in (original, copy) if n.up], "run"), (unaware, "do not know"))
+            if names
+        ]
+
+    cluster.wait(PATIENCE, lambda: not unnoticed())
+    found += unnoticed()
+    work(1)
+    cluster.wait(PATIENCE, lambda: all({*cluster.acknowledged} <= {*node.ledger()} for node in others))
+    for node in others:
+        if lost := {*cluster.acknowledged} - {*node.ledger()}:
+            found.append(f"lost: {node.name} lacks {sorted(lost)}")
+        if not all(are_alike(node.ledger(), other.ledger()) for other in cluster.nodes.values()):
+            found.append(f"silent difference: {node.name} has {node.ledger()}")
+        if innocent := {*node.witness.evidence.excluded, *node.witness.evidence.forked} - {original.id}:
+            found.append(f"false alarm: {node.name} stays apart from {sorted(innocent)}")
+    return found
