@@ -7,27 +7,34 @@ takes its place there. The other members stay connected, and in the end:
 * each change at them has succeeded within the time of the rule of progress;
 * they have all that was acknowledged, in one order, and none of them is excluded;
 * the copy has stopped, and all of them name the member, whose original stops too: no peer can tell which of the two is the copy.
+
+In `clone_recent` the copy lacks nothing, so no receipt tells it from a member that has moved, and the last rule does not hold. While
+both run, the member has two votes, and two majorities may decide. Then the members that differ must stay apart and say so; such runs
+are counted as `forks`. Without a fork the first two rules hold.
 """
 
 from __future__ import annotations
+
+from itertools import combinations
 
 from tests.simulation import progress
 from tests.simulation.rollbacks import PATIENCE, RECEIPT_SECONDS, are_alike, snapshot
 from tests.simulation.witnessed import WitnessedCluster, WitnessedNode
 from tests.simulation.world import World
 
-PROFILES = ("clone",)
+PROFILES = ("clone", "clone_recent")
 
 
 def run(profile: str, world: World, disabled) -> list[str]:
     """The violations of one run."""
-    random = world.random
+    random, is_recent = world.random, profile == "clone_recent"
     cluster = WitnessedCluster(world, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
     network, members = cluster.network, list(cluster.nodes.values())
     for node in members:
         node.start()
     if not all(cluster.write(PATIENCE) for _ in range(random.randint(1, 3))):
         return ["liveness: nothing is acknowledged before the copy"]
+    cluster.wait(RECEIPT_SECONDS if is_recent else 0)
     leaders = [node for node in members if node.replica.engine.is_leader]
     original = random.choice(leaders if leaders and world.chance(0.5) else members)
     others = [node for node in members if node is not original]
@@ -47,14 +54,18 @@ def run(profile: str, world: World, disabled) -> list[str]:
         (peer,), (rival,) = {one, other} - ends, {original.name, copy.name} - ends
         return not network.is_connected(peer, rival)
 
-    work(4)
-    cluster.wait(RECEIPT_SECONDS)
+    if not is_recent:
+        work(4)
+        cluster.wait(RECEIPT_SECONDS)
     network.admits = admits
     world.counts["clones"] += 1
     copy.start()
     for peer in random.sample(others, random.randint(1, len(others))):
         network.block(peer.name, original.name)
         network.block(original.name, peer.name)
+        if is_recent:
+            network.drop(peer.name, original.name)
+    cluster.wait(2.0 if is_recent else 0)
     end = world.time + 8.0
     while world.time < end and not found:
         work(2)
@@ -63,22 +74,27 @@ def run(profile: str, world: World, disabled) -> list[str]:
     network.unblock()
 
     def unnoticed():
-        unaware = [node.name for node in others if original.id not in node.witness.evidence.excluded]
-        return [
-            f"unnoticed: {names} {what}"
-            for names, what in (([n.name for n in (original, copy) if n.up], "run"), (unaware, "do not know"))
-            if names
-        ]
+        running = [f"unnoticed: {node.name} runs" for node in (original, copy) if node.up]
+        unaware = [node for node in others if original.id not in node.witness.evidence.excluded]
+        return running + [f"unnoticed: {node.name} does not know" for node in unaware]
 
-    cluster.wait(PATIENCE, lambda: not unnoticed())
-    found += unnoticed()
+    if not is_recent:
+        cluster.wait(PATIENCE, lambda: not unnoticed())
+        found += unnoticed()
     work(1)
     cluster.wait(PATIENCE, lambda: all({*cluster.acknowledged} <= {*node.ledger()} for node in others))
+    forks = [(one, other) for one, other in combinations(others, 2) if other.id in one.witness.evidence.forked]
+    silent = [
+        f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
+        for one, other in combinations(others, 2)
+        if (one, other) not in forks and not are_alike(one.ledger(), other.ledger())
+    ]
+    if is_recent and forks:
+        world.counts["forks"] += 1
+        return silent
     for node in others:
         if lost := {*cluster.acknowledged} - {*node.ledger()}:
             found.append(f"lost: {node.name} lacks {sorted(lost)}")
-        if not all(are_alike(node.ledger(), other.ledger()) for other in cluster.nodes.values()):
-            found.append(f"silent difference: {node.name} has {node.ledger()}")
         if innocent := {*node.witness.evidence.excluded, *node.witness.evidence.forked} - {original.id}:
             found.append(f"false alarm: {node.name} stays apart from {sorted(innocent)}")
-    return found
+    return found + silent

@@ -25,3 +25,10 @@ def test_a_seed_fails_without_the_check(check):
 def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
     assert simulate("clone", 3).violations == []
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
+
+
+def test_a_fork_through_a_clone_is_named_by_digests_or_receipts():
+    outcome = simulate("clone_recent", 32)
+    assert outcome.violations == [] and outcome.counts["forks"] == 1
+    unnamed = simulate("clone_recent", 32, ["digests", "two_lives"])
+    assert any(each.startswith("lost") for each in unnamed.violations)
