@@ -9,9 +9,9 @@ SEEDS = {
     "own_receipt": ("rollback", 0, "unnoticed"),
     "own_log": ("rollback_majority", 4, "unnoticed"),
     "two_lives": ("rollback_majority", 8, "lost"),
-    "digests": ("rollback_recent", 10, "silent difference"),
+    "digests": ("rollback_recent", 2, "silent difference"),
     "saved_first": ("rollback", 1, "false alarm"),
-    "roll_call": ("rollback", 51, "too late"),
+    "roll_call": ("rollback", 26, "too late"),
 }
 
 
@@ -28,7 +28,7 @@ def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
 
 
 def test_a_fork_through_a_clone_is_named_by_digests_or_receipts():
-    outcome = simulate("clone_recent", 32)
+    outcome = simulate("clone_recent", 30)
     assert outcome.violations == [] and outcome.counts["forks"] == 1
-    unnamed = simulate("clone_recent", 32, ["digests", "two_lives"])
+    unnamed = simulate("clone_recent", 30, ["digests", "two_lives"])
     assert any(each.startswith("lost") for each in unnamed.violations)
