@@ -224,6 +224,9 @@ class Resident:
                 self._propose(["amend", "x", candidate])
             case UseGenerations(present, trust):
                 self.presented, self.trusted = present, trust
+                for peer in list(self.links):  # As `Links.use` does.
+                    if self._all.all[peer].links.get(self.name, present) not in trust:
+                        self.process.network.drop(self.name, peer)
             case Relink(peers):
                 for peer in peers:
                     self.process.network.drop(self.name, peer)
