@@ -25,12 +25,12 @@ from raftcluster.hosts.firewall.reconciler import (
     WantedRules,
     addresses_of,
 )
-from raftcluster.hosts.firewall.table import KernelTable, Table, lasting_rules, nft_address, table_name
+from raftcluster.hosts.firewall.table import KernelTable, NodeTable, lasting_rules, nft_address, table_name
 from raftcluster.lifecycle.bootstrap import is_loopback
 from raftcluster.storage.directory import DataDirectory
 
 NAME = "raftcluster_0123456789ab"
-TABLE = Table(NAME, 9777, frozenset({"192.0.2.1", "2001:db8::1"}), {"192.0.2.9": 60})
+TABLE = NodeTable(NAME, 9777, frozenset({"192.0.2.1", "2001:db8::1"}), {"192.0.2.9": 60})
 
 
 class Kernel(Nft):
@@ -337,7 +337,7 @@ def test_a_former_table_is_removed_unless_another_node_may_listen(fixture: Recon
     former, elsewhere = "raftcluster_" + 12 * "a", "raftcluster_" + 12 * "b"
     with socket.create_server(("127.0.0.1", 0)) as own:
         port = fixture.reconciler.port = own.getsockname()[1]
-        fixture.kernel.apply([*Table(former, port).creation(), *Table(elsewhere, 1).creation()])
+        fixture.kernel.apply([*NodeTable(former, port).creation(), *NodeTable(elsewhere, 1).creation()])
         with socket.create_server(("127.0.0.2", port)):
             fixture.reconciler.step()
         said = fixture.reconciler.troubles()["firewall-foreign"]

@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.firewall import iptables
 from raftcluster.hosts.firewall.foreign_rules import obstacles
-from raftcluster.hosts.firewall.table import Table, is_node_table, lasting_rules, table_name
+from raftcluster.hosts.firewall.table import NodeTable, is_node_table, lasting_rules, table_name
 
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
@@ -83,7 +83,7 @@ class Nft:
 
     def remove_table(self, node_id: str, port: int, before: Mapping[str, Any]) -> tuple[str, bool]:
         """Delete a node's table if it exists. Returns its name, and true if the other rules are as they were `before` the node."""
-        table = Table(table_name(node_id), port)
+        table = NodeTable(table_name(node_id), port)
         if self.table(table.name):
             self.apply(table.removal())
         try:

@@ -24,7 +24,7 @@ from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.hosts.firewall.table import KernelTable, Table, is_node_table, nft_address
+from raftcluster.hosts.firewall.table import KernelTable, NodeTable, is_node_table, nft_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 
@@ -159,7 +159,7 @@ class FirewallReconciler(Background):
                 log.debug("the wanted rules are not known: %s", error)
             self._wake.wait(self._interval_s)
 
-    def _reconcile(self, table: Table) -> KernelTable | None:
+    def _reconcile(self, table: NodeTable) -> KernelTable | None:
         """Make the kernel's table equal to `table`. Returns the one before."""
         found = KernelTable.read(self._nft.table(table.name), table.name)
         if found is None or not found.has_frame_of(table):
@@ -179,15 +179,15 @@ class FirewallReconciler(Background):
         if not orphans or sockets.listeners(self.port) > 1:
             return found
         for name in orphans:
-            self._nft.apply(Table(name, self.port).removal())
+            self._nft.apply(NodeTable(name, self.port).removal())
             log.warning("table %s of a former node is removed: it kept members from port %d", name, self.port)
         return [each for each in found if each.table not in orphans]
 
-    def _create(self, table: Table) -> None:
+    def _create(self, table: NodeTable) -> None:
         self._nft.apply(table.creation())
         self._note("firewall-created", table=table.name, port=table.port, sources=sorted(table.sources))
 
-    def _wanted_table(self, wanted: WantedRules) -> Table:
+    def _wanted_table(self, wanted: WantedRules) -> NodeTable:
         others = {each for host in wanted.former | wanted.moved for each in addresses_of(host, self._resolve)}
         members = self._known.addresses() | others
         invited: dict[str, int] = {}
@@ -195,7 +195,7 @@ class FirewallReconciler(Background):
             for address in addresses_of(host, self._resolve):
                 if address not in members:
                     invited[address] = max(seconds, invited.get(address, 0))
-        return Table(self.table, self.port, members, invited)
+        return NodeTable(self.table, self.port, members, invited)
 
     def _fail(self, error: Refusal) -> None:
         text = f"table {self.table} cannot be kept up to date: {error}"

@@ -31,7 +31,7 @@ _VOLATILE: Final = ("handle", "elem", "packets", "bytes", "index")
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class NodeTable:
     """The wanted content of one node's table."""
 
     name: str
@@ -136,12 +136,12 @@ class KernelTable:
             frame.append({kind: {key: value for key, value in body.items() if key not in _VOLATILE}})
         return cls(frame, frozenset(members), invited, **packets) if frame else None
 
-    def has_frame_of(self, table: Table) -> bool:
+    def has_frame_of(self, table: NodeTable) -> bool:
         """True if only the elements may differ from `table`."""
         wanted = [each["add"] for each in table.creation()[2:] if "element" not in each["add"]]
         return _comparable(wanted) == _comparable(self.frame)
 
-    def has_elements_of(self, table: Table) -> bool:
+    def has_elements_of(self, table: NodeTable) -> bool:
         return (
             self.members == table.members
             and set(self.invited) == set(table.invited)
