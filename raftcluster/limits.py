@@ -244,6 +244,15 @@ TRANSACTION_ITEMS: Final = 2 * CONFIG_VALUE_ITEMS  # of all values
 HISTORY_REVISIONS: Final = 1_000  # kept per configuration key
 HISTORY_BYTES: Final = 16 * MIB  # of them, which bounds what is read between two log entries
 
+# --- replicated objects; but for pages and upkeep, these are part of what is replicated
+OBJECT_ROW_BYTES: Final = 256 * KIB
+OBJECT_CHANGES: Final = 10_000  # kept of a watched table, for readers that trail
+OBJECT_CHANGE_BYTES: Final = 16 * MIB
+OBJECT_SWEEP_ROWS: Final = 1_000  # expired rows that one command removes, in some milliseconds
+OBJECT_PAGE_ROWS: Final = 256  # read at once
+OBJECT_PAGE_BYTES: Final = 1 * MIB  # a page ends with the row that reaches this, so that it fits a worker's frame
+OBJECT_UPKEEP_SECONDS: Final = 0.25  # between two looks for expired rows and for changed members
+
 # --- leases
 LEASES: Final = 10_000  # names that are held, or kept, at once
 LEASE_NAME_BYTES: Final = 200

@@ -41,6 +41,8 @@ class MachineSet:
         self.features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
         """The latest version of each machine, which can read the rows of the earlier one."""
+        self.versions = [*self.latest, *(each.old for each in self.migrations if each.old is not None)]
+        """Those, and the earlier ones."""
         names = [Ring.MACHINE, *(each.name for each in self.latest)]
         for machine in self.latest:
             if names.count(machine.name) > 1:

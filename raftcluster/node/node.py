@@ -80,6 +80,7 @@ from raftcluster.node.report_process import make_report
 from raftcluster.node.scoped_tables import run_scoped
 from raftcluster.node.status import match_indexes, member_row, node_status
 from raftcluster.node.voters import EngineVoters
+from raftcluster.objects.keeper import Objects
 from raftcluster.records.events.log import EventLog
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.records.events.system_log import SystemLog
@@ -143,6 +144,7 @@ class Node:
     lease: Leases
     notifications: Notifications
     quarantine: Quarantine
+    objects: Objects
     maillog: MailLog
     members: Members
     tokens: Tokens
@@ -250,6 +252,8 @@ class Node:
             self.notifications, self.quarantine = Notifications(host), Quarantine(host)
             self.config = Config(host, local, lambda: {each.node_id for each in self.members.list()})
             self.lease = Leases(host)
+            self.objects = Objects(host, self.query, everything.versions, self._member_names, self._is_leader)
+            self.objects.check(self.schemas(), self._replica.applier.tables)
             self.maillog = self._own(MailLog(directory.maillog, self.config.local, facts))
             self.activity = Activity()
             gate = FeatureGate(self._replica.applier.tables("cluster"))
@@ -369,7 +373,7 @@ class Node:
 
             # Threads that run only if the operator has asked for them.
             self._lab = LabSetting(self.greylist, facts)
-            self._start(Arbiter(host, mesh, facts), self.backups, self._lab)
+            self._start(Arbiter(host, mesh, facts), self.backups, self._lab, self.objects)
 
             self._start(self.disk, self._monitor)
 
@@ -433,6 +437,7 @@ class Node:
                 view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
                 if view.facts is not None:
                     self._wait_for_defaults(view)
+                    self.objects.announce()
                     self._lab.join(max(0.0, end - time.monotonic()))
                     return
                 raise Unavailable("the cluster's genesis is not committed yet", subject=self.name)
@@ -770,6 +775,13 @@ class Node:
 
     def _leadership(self) -> tuple[str | None, int]:
         return self._runtime.call(lambda replica: (replica.engine.leader, replica.engine.term))
+
+    def _is_leader(self) -> bool:
+        return self._leadership()[0] == self.id
+
+    def _member_names(self, consistency: Consistency) -> dict[str, str]:
+        view = self._runtime.query("cluster", ClusterView.read, consistency=consistency)
+        return {node_id: each.name for node_id, each in view.live().items()}
 
     # ---- callbacks of the parts
 

@@ -39,6 +39,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.machines.config.rules import check_prefix, override
 from raftcluster.machines.leases import machine as lease
 from raftcluster.machines.quarantine.envelope import Envelope
+from raftcluster.objects.keeper import Objects
 from raftcluster.server.call_table import Call, Resumption, register
 from raftcluster.server.calls import ApiPart, call, declared, listed, stream
 from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration, StreamClient
@@ -325,6 +326,13 @@ class RemoteQuarantine(ApiPart):
     capture, acapture = call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
 
+class RemoteObjects(ApiPart):
+    """`Node.objects` in another process."""
+
+    read, aread = call("objects.read", Objects.read)
+    watch, awatch = stream("objects.watch", Objects.watch, resumption=Resumption("number"))
+
+
 class RemoteMailLog(ApiPart):
     """`Node.maillog` in another process, for decisions of its own protections."""
 
@@ -351,6 +359,7 @@ class NodeApi(StreamClient):
         self.config = RemoteConfig(self)
         self.notifications = RemoteNotifications(self)
         self.quarantine = RemoteQuarantine(self)
+        self.objects = RemoteObjects(self)
         self.maillog = RemoteMailLog(self)
 
     def query(

@@ -40,12 +40,13 @@ PACKAGES = {
     "machines": "",
     "greylist": "machines",
     "apis": "machines",
+    "objects": "apis",
     "records": "apis consensus greylist machines storage transport",
     "membership": "records storage transport",
     "hosts": "storage transport",
     "lifecycle": "apis consensus hosts machines membership records storage transport",
-    "node": "apis consensus greylist hosts lifecycle machines membership records storage transport",
-    "server": "apis greylist lifecycle machines node records transport",
+    "node": "apis consensus greylist hosts lifecycle machines membership objects records storage transport",
+    "server": "apis greylist lifecycle machines node objects records transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""
 CLI_IMPORTS = (

@@ -1,0 +1,27 @@
+"""Replicated objects on one host in memory, whose time a test moves."""
+
+from raftcluster.objects.keeper import Objects
+from tests.support.local_host import LocalHost
+
+
+class ObjectHost(LocalHost):
+    def __init__(self, *kinds):
+        machines = [kind() for kind in kinds]
+        super().__init__(machines)
+        self.objects = Objects(self, self.query, machines, lambda consistency: {self.id: "mx1"}, lambda: True)
+        self.objects.announce()
+
+    def advance(self, seconds):
+        self.now += round(seconds * 1000)
+
+    def sweep(self):
+        self.objects._for_each(self.objects._sweep)
+
+    def stored(self, machine, table):
+        return self.query(machine, lambda tables, _: tables.scan(table, limit=10**6))
+
+
+def handle(kind):
+    """A handle of the class, and its host."""
+    host = ObjectHost(kind)
+    return kind(host), host
