@@ -251,6 +251,7 @@ OBJECT_CHANGE_BYTES: Final = 16 * MIB
 OBJECT_SWEEP_ROWS: Final = 1_000  # expired rows that one command removes, in some milliseconds
 OBJECT_PAGE_ROWS: Final = 256  # read at once
 OBJECT_PAGE_BYTES: Final = 1 * MIB  # a page ends with the row that reaches this, so that it fits a worker's frame
+TESTING_SECONDS: Final = 60.0  # of each wait of a test's cluster: its host may have much other work
 OBJECT_UPKEEP_SECONDS: Final = 0.25  # between two looks for expired rows and for changed members
 
 # --- leases

@@ -10,6 +10,7 @@ The embedder calls `poll` at least every `LINK_IDLE_SECONDS` / 2, from the threa
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import threading
@@ -51,13 +52,15 @@ class Mesh:
         hello: Mapping[str, Any],
         *,
         seed: int | None = None,
+        can_reach: Callable[[str], bool] = lambda peer: True,
     ) -> None:
         """`hello` has what peers must have in common ("product", "schema") and may know. `seed` fixes the jitter of dials.
+        `can_reach` is false for a peer from which a test cuts this node off.
 
         Raises `Rejected` when identity and roots do not belong together. Nothing is bound or started yet.
         """
         self._trust = Trust(identity, roots, {**hello, handshake.INSTANCE: os.urandom(8).hex()})
-        self._listen = listen
+        self._listen, self._can_reach = listen, can_reach
         self._address: Address | None = None
         self._seed = seed if seed is not None else int.from_bytes(os.urandom(4), "big")
         self._log = RefusalLog()
@@ -120,6 +123,12 @@ class Mesh:
     def configure(self, peers: Mapping[str, Peer]) -> None:
         self._trust.configure(peers)
         self._acceptor.revalidate()
+        self._update_reconnectors()
+        self.wake()
+
+    def recheck(self) -> None:
+        """Follow a change of `can_reach`: end the links that it forbids, and dial the peers without one at once."""
+        self._trust.changed = True
         self._update_reconnectors()
         self.wake()
 
@@ -290,6 +299,8 @@ class Mesh:
                     self._trust.admit(link.connection.certificate)
                 except Refused as refused:
                     self._refuse(link, refused)
+                if not self._can_reach(link.peer):
+                    self._end(link, "cut off")
         while self._relinks:
             link_to_replace = self._links.get(self._relinks.popleft())
             if link_to_replace is None:
@@ -303,6 +314,10 @@ class Mesh:
 
     def _add(self, connection: PeerConnection) -> None:
         peer = connection.certificate.subject.node_id
+        if not self._can_reach(peer):
+            connection.stream.close()
+            self._on_lost(connection, 0.0)
+            return
         try:
             self._trust.admit(connection.certificate)  # The members may have changed since the handshake.
         except Refused as refused:
@@ -353,6 +368,8 @@ class Mesh:
     # --- connecting
 
     def _dial(self, peer: str, kind: str, on_socket: Callable[[sockets.Socket], None]) -> PeerConnection:
+        if not self._can_reach(peer):
+            raise OSError(errno.EHOSTUNREACH, "cut off")
         try:
             return connect.dial_member(self._trust, peer, kind, on_socket, (self._address or self._listen)[0])
         except Refused as refused:

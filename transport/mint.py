@@ -18,13 +18,16 @@ import ctypes
 import os
 import resource
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftcluster import codec, failpoints
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
 from raftcluster.transport import interpreter
 from raftcluster.transport.certificates import Minted, issue
+
+Signer = Callable[[str, int, Mapping[str, bytes], bytes], Minted]
+"""A function like `mint`."""
 
 _PR_SET_DUMPABLE: Final = 4
 

@@ -69,6 +69,14 @@ def listen(address: Address) -> Socket:
     return listener
 
 
+def reserve(host: str) -> Socket:
+    """A socket with a free port of this IPv4 address. While it is open the kernel picks that port for no other, but `listen` gets it."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((host, 0))
+    return holder
+
+
 def peer_credentials(transport: asyncio.BaseTransport) -> tuple[int, int, int]:
     """(pid, uid, gid) of the process that has connected to a unix socket (SO_PEERCRED, unix(7))."""
     credentials = Struct("3i")

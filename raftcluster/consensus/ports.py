@@ -32,6 +32,9 @@ class Ports:
     """Send queued messages now: work follows that takes a while."""
     is_receiving: Callable[[], bool] = lambda: False
     """True while a long message is arriving, behind which heartbeats may wait."""
+    advanced_ms: Callable[[], int] = lambda: 0
+    """The jumps of cluster time that a test has asked for, in all: equal on all nodes. They are added to stamps and reads only, so
+    the clocks that the nodes exchange do not jump."""
 
 
 @dataclass(frozen=True, slots=True)

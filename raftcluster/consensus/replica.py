@@ -289,7 +289,8 @@ class Replica:
             stamps = [s for e in self.journal.entries if (s := operations.entry_stamp(e[0])) is not None]
             self._last_stamp = max([self.applier.stamp, *stamps])
             self._stamp_term = term
-        time = self.clock.stamp(term, float(self._last_stamp), self.journal.voters(), self.me)
+        advanced = self.ports.advanced_ms()
+        time = self.clock.stamp(term, float(self._last_stamp - advanced), self.journal.voters(), self.me)
         if time is None or not self._queue or self.leadership.is_transferring or self.health != "ok":
             return []
         last, last_index, _ = self.journal.last
@@ -308,7 +309,7 @@ class Replica:
             batch.append(packed)
             size += len(packed)
         self._queue_bytes -= size
-        self._last_stamp = max(self._last_stamp, int(time))
+        self._last_stamp = max(self._last_stamp, int(time) + advanced)
         return [operations.encode_entry(self._last_stamp, batch)]
 
     def _may_apply(self) -> bool:
@@ -324,7 +325,8 @@ class Replica:
     def time(self) -> int:
         """Cluster time in milliseconds. It also advances while nothing is applied, and never decreases, although a new leader's
         time may be a message delay behind."""
-        self._last_time = max(self._last_time, self.applier.stamp, int(self.clock.now() or 0.0))
+        now = int(self.clock.now() or 0.0) + self.ports.advanced_ms()
+        self._last_time = max(self._last_time, self.applier.stamp, now)
         return self._last_time
 
     # ---- checkpoints and snapshots

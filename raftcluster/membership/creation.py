@@ -6,6 +6,7 @@ import os
 import uuid
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from raftcluster.codec import Value, pack, unpack
@@ -19,7 +20,7 @@ from raftcluster.membership.records import SCHEMA, ClusterFacts, product_name
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import fingerprint, request_fingerprint
-from raftcluster.transport.mint import mint
+from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address
 
 GENERATION = 1
@@ -38,13 +39,14 @@ def init(
     firewall: Mapping[str, Any] | None = None,
     reason: str = "",
     author: str = "",
+    sign: Signer | None = None,
 ) -> str:
     """Make `path` the data directory of a new cluster's first node, and return the cluster's id. The node proposes the
     genesis when it starts.
 
     `cluster` is the cluster's name, by default the node's. `lab` is kept for compatibility. `firewall` is the result of
     the firewall's pre-installation check, None for a node without firewall rules. `author` and `reason` go into the
-    audit trail.
+    audit trail. `sign` replaces the minting child.
 
     Raises `Rejected` for a bad name or address, `StorageRefusal` when the directory is not empty, `Refusal` when the
     minting child cannot run. It can be repeated after an interruption: node.json is written last.
@@ -55,7 +57,7 @@ def init(
     facts = ClusterFacts(cluster_id, cluster or name, lab, product, SCHEMA, realm, node_id)
     with _directory(path) as directory:
         keystore = Keystore(directory, cluster_id, node_id)
-        genesis = first_generation(keystore, GENERATION, facts, name, advertise, product)
+        genesis = first_generation(keystore, GENERATION, facts, name, advertise, product, sign)
         directory.write(GENESIS, pack(attributed(genesis, author, name, reason)))
         keystore.keep(StoredTrust(0, GENERATION, (GENERATION,), {}))
         directory.write_node(own_fields(name, listen, product, firewall) | cluster_fields(facts, node_id, advertise))
@@ -63,7 +65,13 @@ def init(
 
 
 def first_generation(
-    keystore: Keystore, generation: int, facts: ClusterFacts, name: str, advertise: Address, product: str
+    keystore: Keystore,
+    generation: int,
+    facts: ClusterFacts,
+    name: str,
+    advertise: Address,
+    product: str,
+    sign: Signer | None = None,
 ) -> list[Value]:
     """Create the first `generation` in the keystore of the founder, and return the genesis command. Raises `Refusal`
     when the minting child cannot run."""
@@ -71,7 +79,8 @@ def first_generation(
     request = keystore.request(generation)
     voters = {node_id: request_fingerprint(request)}
     manifest = Manifest(MANIFEST, facts.cluster_id, generation, 1, "genesis", b"", voters).pack()
-    minted = mint(facts.cluster_id, generation, {node_id: request}, manifest, gently=False)
+    sign = sign or partial(mint, gently=False)
+    minted = sign(facts.cluster_id, generation, {node_id: request}, manifest)
     certificate = minted.certificates[node_id]
     keystore.store(generation, minted.root_pem, certificate)
     keystore.keep_chain([ManifestLink(manifest, minted.root_pem, minted.manifest_signature, {})])

@@ -34,7 +34,7 @@ from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import fingerprint, validity
-from raftcluster.transport.mint import mint
+from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 
 log = logging.getLogger("raftcluster.cluster")
@@ -124,12 +124,13 @@ class Reconciler(Background):
         on_removed: Callable[[], None] = lambda: None,
         on_renamed: Callable[[str], None] = lambda name: None,
         interval_s: float = INTERVAL_SECONDS,
+        sign: Signer | None = None,
     ) -> None:
         """Configures `links` with the peers on the disk, so it must be created before they start.
 
         `hello` introduces this node on connections without a certificate. `on_removed` and `on_destroyed` are called on
         the reconciler's thread until they succeed: the node has to stop, from another thread; after `on_destroyed` its
-        data has to be removed as well. `on_renamed` stores a new name of this node.
+        data has to be removed as well. `on_renamed` stores a new name of this node. `sign` replaces the minting child.
         """
         super().__init__(f"reconcile-{host.name}", close_seconds=CLOSE_SECONDS)
         self._host, self._directory, self._keystore = host, directory, keystore
@@ -138,7 +139,7 @@ class Reconciler(Background):
         self._product, self._features = str(hello["product"]), features
         self._on_destroyed, self._on_removed = on_destroyed, on_removed
         self._name, self._on_renamed = host.name, on_renamed
-        self._interval_s = interval_s
+        self._interval_s, self._sign = interval_s, sign
         self._trust = keystore.trust()
         """The trust that is on the disk and in force. It is replaced last, so that a step that fails in between is
         repeated."""
@@ -398,7 +399,7 @@ class Reconciler(Background):
         assert view.facts is not None
         manifest = endorsement.manifest(view, requests)
         failpoints.reach("mint.before")
-        minted = mint(view.facts.cluster_id, number, requests, manifest)
+        minted = (self._sign or mint)(view.facts.cluster_id, number, requests, manifest)
         failpoints.reach("mint.after")
         issued = {
             node_id: [request, minted.certificates[node_id], fingerprint(minted.certificates[node_id])]

@@ -71,6 +71,7 @@ from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.arbiter import ARBITER, Arbiter, arbiter_hello, arbiters
 from raftcluster.node.audit_log import Audited, read_audit
 from raftcluster.node.auditor import Auditor
+from raftcluster.node.environment import Environment
 from raftcluster.node.exclusions import Exclusions
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
 from raftcluster.node.lab import LabSetting
@@ -151,6 +152,7 @@ class Node:
     certs: Certs
     backups: ScheduledBackups
     mesh: Mesh
+    _environment = Environment()
 
     def __init__(
         self,
@@ -186,7 +188,8 @@ class Node:
             # The data directory is locked: one process has it. It says who this node is.
             self.directory = directory = self._own(DataDirectory.open(path))
             self.facts = facts = startup.prepare(directory, product, arbiter)
-            self._alarms |= startup.interpreter_alarms()
+            if self._environment.sign is None:
+                self._alarms |= startup.interpreter_alarms()
 
             # The event log comes before the storage, whose troubles are events.
             self._outlet, self._nft = outlet or SystemLog(), nft
@@ -209,7 +212,7 @@ class Node:
             hello |= {"messages": list(messages.ADDED), **arbiter_hello(facts)}
             listen = (facts["listen"][0], facts["listen"][1])
             identity, roots = keystore.identity(trust.presented), keystore.roots(trust.trusted)
-            self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello))
+            self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello, can_reach=self._environment.can_reach))
 
             # The tick thread is every part's way to the replica, which it drives from `start` on.
             self._runtime = host = Runtime(mesh, self.id, self.name)
@@ -229,6 +232,7 @@ class Node:
                     random=Random(),
                     flush=mesh.flush,
                     is_receiving=mesh.is_receiving,
+                    advanced_ms=self._environment.advanced_ms,
                 ),
                 timing=timing,
                 bounds=bounds,
@@ -238,6 +242,7 @@ class Node:
             self._migrator = Migrator(everything, self._replica.applier, self._store)
             self._on_checkpoint()
             understood = checked([*FEATURES, *to_names(startup.named_features(facts, features)), *everything.features])
+            self._features = understood
             cluster = ClusterTables(self._replica.applier.tables("cluster"))
             check_understood(cluster.enabled(), understood, self.id)
             self._alarms |= startup.settle_features(directory, facts, features)
@@ -302,6 +307,7 @@ class Node:
                 on_renamed=lambda name: directory.update_node(name=name),
                 hello=hello,
                 features=understood,
+                sign=self._environment.sign,
             )
             self._firewall = firewall_reconciler(
                 host, mesh, directory, facts, keystore, self._recorder, nft, self._reconciler.address
@@ -417,15 +423,19 @@ class Node:
         `ready_seconds`; then nothing is left running.
         """
         node = cls(path, product=product, **settings)
-        end = time.monotonic() + ready_seconds
-        try:
-            node.wait_ready(ready_seconds)
-            if ready_seconds > 0:
-                node._wait_for_promotion(min(end, time.monotonic() + limits.PROMOTION_SECONDS))
-        except BaseException:
-            node.close()
-            raise
+        node._wait_until_open(ready_seconds)
         return node
+
+    def _wait_until_open(self, seconds: float) -> None:
+        """The waits of `open`. The node is closed if they fail."""
+        end = time.monotonic() + seconds
+        try:
+            self.wait_ready(seconds)
+            if seconds > 0:
+                self._wait_for_promotion(min(end, time.monotonic() + limits.PROMOTION_SECONDS))
+        except BaseException:
+            self.close()
+            raise
 
     def wait_ready(self, seconds: float) -> None:
         """Wait until this node has applied the cluster's genesis and all that was committed before this call. Raises `Unavailable`

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +19,7 @@ from tests.support.local_host import LocalHost
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 PAGES = [ROOT / "docs" / "embed.md", ROOT / "docs" / "state-machines.md"]
-JOIN, TESTS = "raftcluster.join(", "@pytest.fixture"
+JOIN, TESTS = "raftcluster.join(", "raftcluster.testing"
 """What the programs that do not run in the first host's process contain."""
 
 
@@ -82,12 +80,10 @@ def test_a_second_host_joins(tmp_path: Path) -> None:
             eventually(lambda: len(second.status()["voters"]) == 2, what="the second host votes")
 
 
-def test_the_fixture_is_one_for_pytest(tmp_path: Path) -> None:
-    file = tmp_path / "test_gateway.py"
-    file.write_text(program(TESTS))
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", str(tmp_path), str(file)]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
+def test_the_test_passes() -> None:
+    names: dict[str, Any] = {}
+    run(program(TESTS), names)
+    names["test_a_sender_that_has_waited_passes_at_another_host"]()
 
 
 @pytest.fixture

@@ -47,6 +47,7 @@ PACKAGES = {
     "lifecycle": "apis consensus hosts machines membership records storage transport",
     "node": "apis consensus greylist hosts lifecycle machines membership objects records storage transport",
     "server": "apis greylist lifecycle machines node objects records transport",
+    "testing": "consensus lifecycle machines membership node objects records server transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""
 CLI_IMPORTS = (
@@ -82,6 +83,7 @@ OWNERS = {
     "prometheus_client": "raftcluster.server.web.metrics",
     "publicsuffixlist": "raftcluster.greylist.client_names",
     "pydantic": "raftcluster.apis.config.typed_settings",
+    "pytest": "raftcluster.pytest_plugin",
     "re2": "raftcluster.greylist.lists.expressions",
     "rich": "raftcluster.cli.",
     "socket": "raftcluster.transport.sockets raftcluster.records.events.system_log"
@@ -203,6 +205,7 @@ def _package_offences(module: str, target: str, deterministic: bool) -> Iterator
 def _package(module: str) -> str | None:
     """The package below raftcluster in which a module lies; None beside them."""
     name = module.partition(".")[2].partition(".")[0]
+    name = "testing" if name == "pytest_plugin" else name  # It lies outside, so that pytest starts without the package.
     return name if name in PACKAGES or name == "cli" else None
 
 

@@ -1,0 +1,51 @@
+"""The differences between the replicas of a test's cluster, in the names that its program has for machines and tables."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from raftcluster.consensus.operations import Ring
+from raftcluster.machines.common import NUMBER
+from raftcluster.objects import rows
+from raftcluster.records.events.log import read_events
+from raftcluster.records.verification.report import DIFFERENT, VerificationReport
+
+REMEDY = (
+    "A command must depend on its arguments, the tables and cluster time alone: look for a clock, a random number, "
+    "a global or an attribute that changes, a file, or the order of a set."
+)
+
+
+class ReplicasDiffer(AssertionError):
+    """The nodes of a `Cluster` have applied the same commands, and have different tables or results."""
+
+    def __init__(self, findings: Iterable[str]) -> None:
+        super().__init__("\n".join(["the replicas differ:", *(f"  {each}" for each in findings), REMEDY]))
+
+
+def differences(report: VerificationReport, objects: Collection[str]) -> list[str]:
+    """A line for each table that differs. `objects` are the names of the replicated classes."""
+    lines: dict[str, str] = {}
+    for table in report.tables:
+        if odd := sorted(name for name, state in table.nodes.items() if state == DIFFERENT):
+            keys = [each.key for each in report.rows if each.table == table.table]
+            for key in keys or [b""]:
+                lines.setdefault(_describe(table.table, key, objects), ", ".join(odd))
+    return [f"{what}, on {nodes}" for what, nodes in lines.items()]
+
+
+def exclusions(paths: Iterable[Path]) -> list[str]:
+    """A line for each table that the sentinel has found to differ, from the events in these data directories."""
+    found = [each["fields"] for path in paths for each in read_events(path) if each["event"] == "tables-differ"]
+    return sorted({f"{_describe(each['table'], b'', ())}, between {each['members']}" for each in found})
+
+
+def _describe(stored: str, key: bytes, objects: Collection[str]) -> str:
+    machine, _, table = stored.partition(".")
+    if machine == Ring.MACHINE:
+        return "the results of commands"
+    if machine in objects:  # All its tables share the stored ones, and keys begin with their names.
+        name, separator, _ = key[NUMBER.size if table == rows.EXPIRY else 0 :].partition(b"\0")
+        table = name.decode(errors="replace") if separator else table
+    return f"table {table!r} of machine {machine!r}"

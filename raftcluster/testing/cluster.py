@@ -1,0 +1,414 @@
+"""A cluster of real nodes in one process, with the faults that a test may cause."""
+
+from __future__ import annotations
+
+import math
+import os
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar, Unpack
+
+from raftcluster import limits
+from raftcluster.arguments import invalid
+from raftcluster.consensus.ports import Timing
+from raftcluster.errors import DataVersion, Excluded, OutcomeUnknown, Rejected, Removed, Unavailable
+from raftcluster.host import PRODUCT
+from raftcluster.lifecycle.bootstrap import join
+from raftcluster.machine import StateMachine
+from raftcluster.membership import creation
+from raftcluster.migration import Migration
+from raftcluster.node.environment import Environment
+from raftcluster.node.node import Node, NodeSettings
+from raftcluster.objects import Replicated
+from raftcluster.records.events.system_log import SystemLog
+from raftcluster.server.call_server import WorkerServer
+from raftcluster.server.worker import Worker
+from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
+from raftcluster.testing.node import ClusterNode, sign_in_process
+from raftcluster.transport import sockets
+
+T = TypeVar("T")
+Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
+
+LOOPBACK: Final = "127.0.0.1"
+REALM: Final = "standalone"
+LOOK_SECONDS: Final = 0.01
+JOINERS: Final = limits.JOIN_STREAMS - 1
+"""So many nodes join at once, and share one generation of certificates."""
+SETTINGS: Final[NodeSettings] = {
+    "nameservers": "none",
+    "outlet": SystemLog(journal=None, syslog=None),
+    # The sentinel would stop a node that differs at some moment of the test. `check` names the table at its end.
+    "timing": Timing(compare=math.inf),
+}
+
+
+class Cluster:
+    """Real nodes, with TLS and files, that need no privileges. `cluster[0]` is the first `Node`; iteration yields the running ones.
+
+    Each method returns when the running nodes that are a majority, if there are such, have a leader and all that it has
+    committed. It raises `TimeoutError` if that takes a minute. The end of a `with` block without an error calls `check`.
+    Thread: one at a time; the nodes and workers may be used from any.
+    """
+
+    def __init__(
+        self,
+        size: int = 3,
+        *state_machines: Machine,
+        directory: str | os.PathLike[str] | None = None,
+        product: str = PRODUCT,
+        **settings: Unpack[NodeSettings],
+    ) -> None:
+        """Form a cluster of `size` voters, named mx0, mx1, ...
+
+        `state_machines` may be `Migration`s, too: a class or function is called for each start of a node, an instance is
+        shared. The data is in a temporary directory, or in `directory`, where it stays. The other arguments are those of `Node.open`.
+        """
+        if type(size) is not int or not 1 <= size <= limits.VOTERS:
+            raise invalid("size", size, f"begin with the number of nodes, 1 to {limits.VOTERS}: Cluster(3, Limits)")
+        self._machines: list[Sequence[Machine]] = [(*state_machines, *settings.pop("machines", ()))] * size
+        self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
+        self._nodes: dict[int, ClusterNode] = {}
+        self._numbers: dict[str, int] = {}
+        """By the node's id."""
+        self._sides: Counter[int] = Counter()
+        """By the node's number; 0 by default. Nodes reach each other if they are on the same side."""
+        self._advanced_ms = 0
+        self._workers: dict[int, Worker] = {}
+        self._servers: dict[int, WorkerServer] = {}
+        self._undo = ExitStack()
+        try:
+            self._temporary = Path(self._undo.enter_context(tempfile.TemporaryDirectory(prefix="raftcluster-")))
+            self._directory = self._temporary if directory is None else Path(directory)
+            self._ports = self._reserve_ports(size)
+            self._undo.callback(self._close_nodes)
+            self._form()
+        except BaseException:
+            self.close()
+            raise
+
+    # ---- nodes
+
+    def __len__(self) -> int:
+        """The number of nodes, running or not."""
+        return len(self._machines)
+
+    def __iter__(self) -> Iterator[Node]:
+        return iter([self._nodes[number] for number in sorted(self._nodes)])
+
+    def __getitem__(self, number: int) -> Node:
+        """A running node. After `start` it is a new object."""
+        return self._running(number)
+
+    def path(self, number: int) -> Path:
+        """A node's data directory."""
+        return self._directory / f"node{number}"
+
+    def leader(self) -> int:
+        """The number of the node that leads. Raises `Unavailable` if no majority runs and is connected."""
+        if (number := self._wait_for_majority()) is None:
+            raise Unavailable("no majority of the nodes is connected", subject="cluster", remedy="call start or heal")
+        return number
+
+    def worker(self, number: int) -> Worker:
+        """A `Worker` of that node, which connects again when the node is restarted. Other processes may open its `path`."""
+        self._running(number)
+        if number not in self._workers:
+            self._serve_workers(number)
+            self._workers[number] = self._undo.enter_context(closing(Worker(self._socket(number))))
+        return self._workers[number]
+
+    # ---- faults and time
+
+    def stop(self, number: int) -> None:
+        """Close a node in good order."""
+        self._end(number, ClusterNode.close)
+        self._wait_for_majority()
+
+    def kill(self, number: int) -> None:
+        """End a node as if its process were killed: it hands nothing over and writes no last checkpoint."""
+        self._end(number, ClusterNode.kill)
+        self._wait_for_majority()
+
+    def start(self, number: int, *state_machines: Machine) -> Node:
+        """Start a node that was stopped or killed; with `state_machines`, it runs these from now on.
+
+        Raises what `Node.open` raises; then the node stays stopped, and keeps its former machines.
+        """
+        if self._known(number) in self._nodes:
+            raise Rejected(f"node {number} is running", subject=f"mx{number}", remedy=f"call stop({number}) first")
+        machines = state_machines or self._machines[number]
+        node = self._open(number, machines=_instances(machines))
+        try:
+            self._wait_for_majority()
+            if node.failure is not None:
+                raise node.failure
+        except BaseException:
+            self._end(number, ClusterNode.close)
+            raise
+        self._machines[number] = machines
+        return node
+
+    def partition(self, *groups: Collection[int]) -> None:
+        """Cut the links between the groups of nodes, in place of any former partition. Nodes in no group form one more."""
+        sides: Counter[int] = Counter()
+        for side, group in enumerate(groups, 1):
+            if not isinstance(group, Collection):
+                raise invalid("group", group, "give lists of numbers: partition([0], [1, 2])")
+            for number in group:
+                if sides[self._known(number)]:
+                    raise invalid("group", group, f"name node {number} only once")
+                sides[number] = side
+        self._sides = sides
+        for node in self._healthy().values():
+            node.mesh.recheck()
+        self._wait(self._is_cut, "the links between the groups to end")
+        self._wait_for_majority()
+
+    def heal(self) -> None:
+        """End the partition."""
+        self.partition()
+
+    def advance(self, seconds: float) -> None:
+        """Let cluster time jump ahead on all nodes, also on those that start later. Rows expire, leases end and machines tick.
+
+        The clocks of the process stay, and with them deadlines and the time for which a holder trusts its lease.
+        """
+        if not isinstance(seconds, int | float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
+            raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in all")
+        self._advanced_ms += math.ceil(seconds * 1000)
+        if (leader := self._wait_for_majority()) is not None:
+            self._wait(partial(self._mark, leader), "an entry with the new time")
+            self._wait_for_majority()
+
+    # ---- the end
+
+    def check(self) -> None:
+        """Heal, start the stopped nodes, and raise `ReplicasDiffer` unless all have the same tables and results.
+
+        A node that was removed, or whose program the cluster has left behind, is not compared.
+        """
+        if not self._temporary.exists():  # It was closed.
+            return
+        for number in self._nodes.keys() - self._healthy().keys():
+            self._end(number, ClusterNode.close)
+        self.heal()
+        excluded = []
+        for number in range(len(self)):
+            try:
+                if number not in self._nodes:
+                    self._open(number)
+            except Excluded as error:
+                excluded.append(error.message)
+            except (DataVersion, Removed):
+                continue
+        leader = self._wait_for_majority()
+        excluded += [each.failure.message for each in self if isinstance(each.failure, Excluded)]
+        if excluded:
+            raise ReplicasDiffer([*exclusions(map(self.path, range(len(self)))), *excluded])
+        if leader is not None:
+            report = self._wait(partial(self[leader].verify, deadline=limits.TESTING_SECONDS), "the comparison")
+            machines = [each.latest if isinstance(each, Migration) else each for each in self._program(leader)]
+            if found := differences(report, [each.name for each in machines if isinstance(each, Replicated)]):
+                raise ReplicasDiffer(found)
+            if report.verdict == "damaged":
+                report.check()
+
+    def close(self) -> None:
+        """End all nodes without a `check`, and remove the temporary directory. Idempotent."""
+        self._undo.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        with closing(self):
+            if kind is None:
+                self.check()
+
+    def _close_nodes(self) -> None:
+        with ExitStack() as ending:
+            for number in self._nodes:
+                ending.callback(self._end, number, ClusterNode.close)
+
+    # ---- forming
+
+    def _reserve_ports(self, count: int) -> list[int]:
+        return [sockets.bound(self._undo.enter_context(sockets.reserve(LOOPBACK)))[1] for _ in range(count)]
+
+    def _form(self) -> None:
+        self._found()
+        self._open(0, ready_seconds=limits.TESTING_SECONDS)
+        for first in range(1, len(self), JOINERS):
+            numbers = range(first, min(first + JOINERS, len(self)))
+            tokens = [self._wait(partial(self[0].members.invite, f"mx{each}"), "an invitation") for each in numbers]
+            with ThreadPoolExecutor(JOINERS, "raftcluster-join") as pool:
+                list(pool.map(self._join, numbers, map(str, tokens)))
+            for number in numbers:
+                self._open(number)
+            self._wait(self._is_settled, "all nodes to vote")
+        self._wait_for_majority()
+
+    def _found(self, *, lab: bool = False) -> None:
+        address, product = (LOOPBACK, self._ports[0]), self._settings["product"]
+        sign = self._environment(0).sign
+        creation.init(self.path(0), "mx0", address, address, product, cluster="test", lab=lab, realm=REALM, sign=sign)
+
+    def _join(self, number: int, token: str) -> None:
+        attempt = partial(
+            join,
+            self.path(number),
+            address=(LOOPBACK, self._ports[0]),
+            token=token,
+            node=f"mx{number}",
+            listen=(LOOPBACK, self._ports[number]),
+            product=self._settings["product"],
+            machines=self._program(number),
+            features=self._settings.get("features") or (),
+            realm=REALM,
+        )
+        self._wait(attempt, f"mx{number} to join")
+
+    # ---- one node
+
+    def _program(self, number: int) -> Sequence[StateMachine | Migration]:
+        return _instances(self._machines[number])
+
+    def _environment(self, number: int) -> Environment:
+        return Environment(lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process)
+
+    def _can_reach(self, number: int, peer: str) -> bool:
+        return self._sides[self._numbers.get(peer, number)] == self._sides[number]
+
+    def _open(self, number: int, **settings: Any) -> ClusterNode:
+        settings = {"machines": self._program(number), **self._settings, **settings}
+        node = self._nodes[number] = ClusterNode(self.path(number), self._environment(number), **settings)
+        self._numbers[node.id] = number
+        for other in self._healthy().values():
+            other.mesh.recheck()  # The others dial at once.
+        if number in self._workers:
+            self._serve_workers(number)
+        return node
+
+    def _end(self, number: int, how: Callable[[ClusterNode], None]) -> None:
+        node = self._running(number)
+        del self._nodes[number]
+        with ExitStack() as ending:
+            ending.callback(how, node)
+            if number in self._servers:
+                self._servers.pop(number).close()
+
+    def _socket(self, number: int) -> Path:
+        return self._temporary / f"workers{number}.sock"
+
+    def _serve_workers(self, number: int) -> None:
+        server = WorkerServer(self._nodes[number], self._socket(number))
+        server.start()
+        self._servers[number] = server
+
+    def _known(self, number: int) -> int:
+        if type(number) is not int or not 0 <= number < len(self):
+            raise invalid("node", number, f"give a number from 0 to {len(self) - 1}")
+        return number
+
+    def _running(self, number: int) -> ClusterNode:
+        if self._known(number) not in self._nodes:
+            raise Rejected(f"node {number} is not running", subject=f"mx{number}", remedy=f"call start({number})")
+        return self._nodes[number]
+
+    def _healthy(self) -> dict[int, ClusterNode]:
+        return {number: node for number, node in self._nodes.items() if not node.closed and node.failure is None}
+
+    # ---- waiting
+
+    def _wait(self, attempt: Callable[[], T], what: str) -> T:
+        """The first result of `attempt` that is true. It is repeated as well when the cluster does not answer in time."""
+        end, cause = time.monotonic() + limits.TESTING_SECONDS, None
+        while time.monotonic() < end:
+            try:
+                if result := attempt():
+                    return result
+            except (Unavailable, OutcomeUnknown) as error:
+                cause = error
+            time.sleep(LOOK_SECONDS)
+        failures = "".join(f"; {each.name} has failed: {each.failure}" for each in self if each.failure is not None)
+        raise TimeoutError(f"waited {limits.TESTING_SECONDS:g} s for {what}{failures}") from cause
+
+    def _mark(self, number: int) -> bool:
+        self[number].propose("cluster", ["mark"])
+        return True
+
+    def _is_cut(self) -> bool:
+        nodes = self._healthy().items()
+        return all(self._can_reach(number, peer) for number, node in nodes for peer in node.mesh.links())
+
+    def _is_settled(self) -> bool:
+        """True if the running nodes are linked, know their leader, have stored and applied all, and have no membership work left."""
+        nodes = list(self._nodes.values())
+        ids = {each.id for each in nodes}
+        if not all([each.is_reconciled(ids) for each in nodes]):  # noqa: C419 - each call wakes a reconciler
+            return False
+        positions = [each.position() for each in nodes]
+        indexes = {index for each in positions for index in each.indexes}
+        return _common_leader(nodes) is not None and len(indexes) == 1
+
+    def _wait_for_majority(self) -> int | None:
+        """The leader's number; None at once if no side has a majority."""
+        (leader,) = self._wait(self._look_at_majority, "a majority of the nodes to have a leader")
+        return leader
+
+    def _look_at_majority(self) -> tuple[int | None] | None:
+        healthy = self._healthy()
+        try:
+            for side in {0, *self._sides.values()}:
+                nodes = [node for number, node in healthy.items() if self._sides[number] == side]
+                if self._is_majority(nodes):
+                    leader = _ready_leader(nodes)
+                    return None if leader is None else (self._numbers[leader],)
+        except Rejected:
+            if healthy == self._healthy():
+                raise
+            return None  # A node has just stopped for good, and counts no more.
+        return (None,)
+
+    def _is_majority(self, nodes: Sequence[ClusterNode]) -> bool:
+        """By the voters of the longest log, since a test may have removed a member."""
+        if not nodes:
+            return False
+        voters = max((each.position() for each in nodes), key=lambda each: max(each.indexes)).voters
+        return 2 * len(voters & {each.id for each in nodes}) > len(voters)
+
+
+def _instances(machines: Iterable[Machine]) -> list[StateMachine | Migration]:
+    return [each() if callable(each) else each for each in machines]
+
+
+def _common_leader(nodes: Sequence[ClusterNode]) -> str | None:
+    """The one of these nodes that all of them follow, once they are linked with each other."""
+    ids, positions = {each.id for each in nodes}, [each.position() for each in nodes]
+    leader = positions[0].leader
+    return (
+        leader if leader in ids and all(each.leader == leader and ids <= each.reached for each in positions) else None
+    )
+
+
+def _ready_leader(nodes: Sequence[ClusterNode]) -> str | None:
+    """The common leader, once the cluster knows each node's program, and each node has applied all that is committed."""
+    if _common_leader(nodes) is None:
+        return None
+    for node in nodes:
+        node.wait_ready(LOOK_SECONDS)
+    if not all(each.has_reported() for each in nodes):
+        return None
+    for node in nodes:
+        node.query("cluster", lambda tables, now: None, consistency="linearizable")
+    return _common_leader(nodes)

@@ -1,0 +1,151 @@
+"""`raftcluster.testing.Cluster` as an embedder has it: with the product's deadlines, and nothing patched."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from typing import Any
+
+import pytest
+
+from raftcluster import Migration, Rejected, Unavailable, read_events
+from raftcluster.consensus.ports import Timing
+from raftcluster.objects import Replicated, Table, command, read
+from raftcluster.testing import Cluster, ReplicasDiffer
+from tests.support.helpers import eventually
+
+DAY = 86_400
+CALLS = itertools.count()
+
+
+class Notes(Replicated, name="notes"):
+    texts = Table(str)
+    numbers = Table(int)
+
+    @command
+    def write(self, key: str, text: str, ttl: float | None = None) -> float:
+        self.texts.set(key, text, ttl=ttl)
+        return self.now
+
+    @command
+    def count_calls(self) -> None:
+        self.numbers.set("calls", next(CALLS))
+
+    @command
+    def answer_calls(self) -> int:
+        return next(CALLS)
+
+    @read
+    def time(self) -> float:
+        return self.now
+
+
+class Unsteady:
+    """Writes the value that it was made with."""
+
+    name, schema, tables = "unsteady", 1, ("seen",)
+
+    def __init__(self, value: bytes = b"usual") -> None:
+        self._value = value
+
+    def apply(self, command: Any, tables: Any, time: int) -> None:
+        tables.put("seen", b"key", self._value)
+
+
+def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:
+    threads = {*threading.enumerate()}
+    with Cluster(3, Notes) as cluster:
+        assert [len(each.status()["voters"]) for each in cluster] == [3, 3, 3]
+        worker = cluster.worker(first := cluster.leader())
+        for fault, last_event in ((cluster.kill, False), (cluster.stop, True)):
+            fault(leader := cluster.leader())
+            assert (list(read_events(cluster.path(leader)))[-1]["event"] == "node-stopped") == last_event
+            assert len(cluster) == 3 and len(list(cluster)) == 2
+            Notes(cluster[(leader + 1) % 3]).write("fault", fault.__name__)
+            assert Notes(cluster.start(leader), consistency="local").texts.get("fault") == fault.__name__
+        assert worker.name == f"mx{first}" and Notes(worker).texts.get("fault") == "stop"
+
+        cluster.partition([leader := cluster.leader()])
+        assert cluster.leader() != leader
+        Notes(cluster[(leader + 1) % 3]).write("fault", "partition")
+        with pytest.raises(Unavailable):
+            Notes(cluster[leader], deadline=0.2).texts.get("fault")
+        assert Notes(cluster[leader], consistency="local").texts.get("fault") == "stop"
+        cluster.heal()
+        assert Notes(cluster[leader], consistency="local").texts.get("fault") == "partition"
+
+        cluster.partition([0], [1], [2])
+        with pytest.raises(Unavailable, match="no majority"):
+            cluster.leader()
+    assert not cluster.path(0).parent.exists()
+    eventually(lambda: {*threading.enumerate()} <= threads, 30, "all threads have ended")
+
+
+def test_time_jumps_on_all_nodes_and_outlasts_their_restart() -> None:
+    with Cluster(3, Notes) as cluster:
+        began = Notes(cluster[0]).write("short", "lived", ttl=DAY)
+        cluster.stop(2)
+        cluster.advance(DAY - 600)
+        assert Notes(cluster[1]).texts.get("short") == "lived"
+        cluster.advance(600)
+        cluster.start(2)
+        assert [Notes(each, consistency="local").texts.get("short") for each in cluster] == [None] * 3
+        for number in range(3):
+            cluster.kill(number)
+        cluster.advance(29 * DAY)
+        for number in range(3):
+            cluster.start(number)
+        times = [Notes(cluster[0]).write("a", "b"), *(Notes(each).time() for each in cluster)]
+        assert all(30 * DAY <= each - began < 30 * DAY + 600 for each in times)
+
+        cluster.advance(365 * DAY)  # Certificates are renewed.
+        Notes(cluster[1]).write("a", "c")
+        assert not [code for each in cluster for code in each.status()["alarms"] if "cl" in code or "cert" in code]
+
+
+@pytest.mark.parametrize(
+    ("verb", "finding"),
+    [("count_calls", "table 'numbers' of machine 'notes', on mx0, mx1"), ("answer_calls", "the results of commands")],
+)
+def test_a_command_that_is_not_deterministic_fails_its_test_also_without_a_quorum(verb: str, finding: str) -> None:
+    cluster = Cluster(2, Notes)
+    getattr(Notes(cluster[0]), verb)()
+    cluster.stop(1)
+    with pytest.raises(ReplicasDiffer, match=finding) as raised, cluster:
+        pass
+    assert "texts" not in str(raised.value)
+
+
+def test_a_node_that_the_sentinel_has_excluded_fails_the_test() -> None:
+    cluster = Cluster(3, Unsteady, timing=Timing(compare=0.02))
+    with pytest.raises(ReplicasDiffer, match=r"table 'seen' of machine 'unsteady'.*\n.*mx2 has tables"), cluster:  # noqa: PT012
+        cluster.stop(2)
+        node = cluster.start(2, Unsteady(b"other"))
+        cluster[0].propose("unsteady", None)
+        eventually(lambda: node.failure, 60, "mx2 is excluded")
+
+
+def test_a_node_starts_with_another_program_and_mistakes_are_named() -> None:
+    with Cluster(1, Notes) as cluster:
+        for mistake, text in (
+            (lambda: Cluster(Notes), "number of nodes"),
+            (lambda: cluster[1], "from 0 to 0"),
+            (lambda: cluster.start(0), r"stop\(0\) first"),
+            (lambda: cluster.partition(0), "lists of numbers"),
+            (lambda: cluster.partition([0], [0]), "only once"),
+            (lambda: cluster.advance(-1), "0 or more"),
+        ):
+            with pytest.raises(Rejected, match=text):
+                mistake()
+        cluster.stop(0)
+        with pytest.raises(Rejected, match=r"start\(0\)"):
+            cluster[0]
+        with pytest.raises(Rejected, match="notes"):
+            cluster.start(0, Unsteady)
+        assert "unsteady" in cluster.start(0, Notes, Migration(new=Unsteady())).schemas()
+
+
+def test_an_error_of_the_test_is_not_hidden_by_the_check() -> None:
+    with pytest.raises(KeyError), Cluster(2, Notes) as cluster:  # noqa: PT012
+        Notes(cluster[0]).count_calls()
+        raise KeyError
