@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.codec import unpack
 from raftcluster.errors import (
@@ -30,6 +29,7 @@ from raftcluster.lifecycle.backup.file import BackupReader
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.tables import LmdbTableStore
 from tests.support.clusters import Cluster
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
 from raftcluster.membership import decisions
 from raftcluster.membership.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
 from tests.support.clusters import SECONDS, Cluster
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.errors import DataVersion, StorageFailed
 from raftcluster.lifecycle import backup
@@ -20,6 +19,7 @@ from raftcluster.lifecycle.machine_record import FILE
 from raftcluster.storage.tables import LmdbTableStore
 from tests.support.checkout import ROOT
 from tests.support.children import Child
+from tests.support.counter import Counter
 from tests.support.helpers import free_ports
 from tests.support.served import program
 
@@ -30,7 +30,7 @@ COUNT = 10
 
 WRITER = f"""
 import sys
-from examples.counter import Counter
+from tests.support.counter import Counter
 from raftcluster import Node
 from raftcluster.consensus.ports import Timing
 

@@ -15,7 +15,6 @@ import pytest
 from click.testing import CliRunner
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Migration, Node, StateMachine, Tables, limits
 from raftcluster.cli.main import main
 from raftcluster.codec import Value
@@ -24,6 +23,7 @@ from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected
 from raftcluster.feature_gate import BY_DEFAULT
 from raftcluster.lifecycle import backup, builtin_machines
 from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import LinkRefused, Rejected, StorageFailed, StorageFull, StorageRefusal, Unavailable
@@ -29,6 +28,7 @@ from raftcluster.storage.log import LogStore
 from raftcluster.transport.certificates import fingerprint, issue, make_request
 from raftcluster.transport.connect import dial_rooted
 from tests.support.clusters import Cluster
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import failpoints
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.membership import decisions, generations
@@ -21,6 +20,7 @@ from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.records import Generation
 from raftcluster.membership.tables import ClusterView
 from tests.support.clusters import SECONDS, Cluster
+from tests.support.counter import Counter
 from tests.support.helpers import eventually
 from tests.support.served import program
 

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster.errors import LinkRefused, Rejected
 from raftcluster.lifecycle.builtin_machines import FEATURES, all_machines, schemas
 from raftcluster.membership.joining import join
@@ -21,6 +20,7 @@ from raftcluster.membership.joining.join import write_request
 from raftcluster.membership.records import SCHEMA
 from raftcluster.transport import handshake
 from raftcluster.transport.certificates import Token
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import PRODUCT, SECONDS, Cluster
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, StorageRefusal, Unavailable
 from raftcluster.server.protocol import describe, revive
 from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node
 from raftcluster.consensus import runtime
 from raftcluster.errors import (
@@ -29,6 +28,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.server.policy.server import PolicyServer
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 

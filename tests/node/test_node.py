@@ -17,11 +17,11 @@ import psutil
 import pytest
 
 import raftcluster
-from examples.counter import Counter
 from raftcluster import Node, limits
 from raftcluster.codec import unpack
 from raftcluster.errors import AddressInUse, OutcomeUnknown, Refusal, Rejected, StorageFailed, Unavailable
 from tests.support.clusters import Cluster
+from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

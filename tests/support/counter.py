@@ -1,11 +1,5 @@
-"""A state machine of one's own on every node: counters that all nodes agree about.
+"""A state machine written by hand, for tests: a command names a counter and adds one to it."""
 
-python examples/counter.py DIR NAME     adds one to NAME in the cluster that DIR is a node of, and prints it
-"""
-
-import sys
-
-from raftcluster import Node
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
 
@@ -20,8 +14,3 @@ class Counter:
 
     def tick(self, tables: Tables, time: int) -> None:
         """A counter has nothing to clean up."""
-
-
-if __name__ == "__main__":
-    with Node.open(sys.argv[1], machines=[Counter()]) as node:
-        print(node.propose("counter", sys.argv[2]))
