@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
 import resource
 import sys
@@ -161,14 +162,18 @@ class Service:
         """End `wait`. Safe in a signal handler."""
         self._stop.put(True)
 
-    def wait(self) -> None:
-        """Return after `stop`, or when the node was destroyed with its cluster. Raises the error of a failed node."""
-        is_stopped = False
-        while not is_stopped and not self.node.closed:
+    def wait(self, deadline: float = math.inf) -> bool:
+        """Return True after `stop`, or when the node was destroyed with its cluster; False when `deadline` seconds have passed.
+        Raises the error of a failed node."""
+        end = time.monotonic() + deadline
+        while not self.node.closed:
             if self.node.failure is not None:
                 raise self.node.failure
             with suppress(Empty):
-                is_stopped = self._stop.get(timeout=LOOK_SECONDS)
+                return self._stop.get(timeout=max(0, min(LOOK_SECONDS, end - time.monotonic())))
+            if time.monotonic() >= end:
+                return False
+        return True
 
     def _start_web(self, address: tuple[str, int]) -> WebServer:
         try:

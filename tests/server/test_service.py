@@ -1,0 +1,22 @@
+"""`Service` in a program that has work of its own in the main thread."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from tests.support.helpers import free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def test_wait_returns_at_its_deadline_or_after_stop(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    with raftcluster.Service(tmp_path, policy=None) as service:
+        assert service.wait(deadline=0) is False
+        assert service.wait(deadline=0.01) is False
+        service.stop()
+        assert service.wait(deadline=0) is True
+    assert service.wait() is True
