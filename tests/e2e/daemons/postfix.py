@@ -10,6 +10,7 @@ import shutil
 import socket
 import tempfile
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -163,6 +164,20 @@ class Postfix:
         # Not pytest's tmp_path: that is for root alone, and Postfix's daemons are not root.
         self._home = Path(tempfile.mkdtemp(prefix=f"raftcluster-mx{number}-"))
         self._child: Child | None = None
+
+    def admit(self, logins: Iterable[str], password: str) -> None:
+        """Let these users of `DOMAIN` authenticate, by Cyrus SASL. Call it before the start."""
+        folder, database = self.configuration / "sasl", self._home / "sasldb"
+        folder.mkdir(parents=True)
+        (folder / "smtpd.conf").write_text(f"pwcheck_method: auxprop\nmech_list: PLAIN\nsasldb_path: {database}\n")
+        for login in logins:
+            add = ("saslpasswd2", "-p", "-c", "-f", str(database), "-u", DOMAIN, login)
+            done = self._hosts.run(self._number, *add, stdin=password)
+            assert done.returncode == 0, done.stderr
+        shutil.chown(database, "postfix")
+        self._more["main.cf"] += (
+            f"smtpd_sasl_auth_enable = yes\nsmtpd_sasl_local_domain = {DOMAIN}\ncyrus_sasl_config_path = {folder}\n"
+        )
 
     def start(self) -> None:
         """Returns when it greets; AssertionError with what it complained about otherwise."""
