@@ -105,8 +105,10 @@ def plain_copy(value: Value) -> Value:
     """`value` as another node would receive it: it shares nothing that can change, and tuples are lists. A value that cannot be
     sent is returned as it is."""
     if type(value) not in _SCALARS:
-        with suppress(Exception):  # A caller's object may raise anything.
+        try:
             return unpack(pack(value))
+        except Exception:  # noqa: BLE001 - a caller's object may raise anything
+            return value
     return value
 
 

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from raftcluster.aio import AsyncIteration, Iteration
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.host import Completion
 from raftcluster.objects.rows import ObjectRows, Page
 
 
@@ -29,6 +30,9 @@ class Context(Protocol):
     def count(self, prefix: bytes) -> int: ...
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any: ...
     async def arun(self, method: Function, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any: ...
+    def submit(
+        self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
+    ) -> None: ...
     def follow(self, table: str, since: int | None) -> Iteration[Value]: ...
     async def afollow(self, table: str, since: int | None) -> AsyncIteration[Value]: ...
 
@@ -52,6 +56,11 @@ class Frame(ObjectRows):
             return method.function(owner, *arguments, **named)
 
     async def arun(self, method: Function, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
+        raise _cannot_wait(method.name)
+
+    def submit(
+        self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
+    ) -> None:
         raise _cannot_wait(method.name)
 
     def follow(self, table: str, since: int | None) -> Iteration[Value]:

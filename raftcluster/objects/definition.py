@@ -12,7 +12,7 @@ import inspect
 import re
 import typing
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import DataVersion, Rejected
@@ -22,7 +22,7 @@ from raftcluster.objects.context import Frame, ReadFrame
 from raftcluster.objects.encoding import Mismatch, Scope, convert_field
 from raftcluster.objects.methods import Method, Signature
 from raftcluster.objects.rows import ObjectRows
-from raftcluster.objects.table import NoSuchKey, Table
+from raftcluster.objects.table import BoundTable, NoSuchKey, Table
 from raftcluster.objects.table_type import TableType
 
 ANNOUNCE, WATCH, SWEEP = ".announce", ".watch", ".sweep"
@@ -37,6 +37,15 @@ _ROW_READS: Final[Mapping[str, Any]] = {
     ".count": ObjectRows.count,
     ".time": lambda rows: rows.time,
 }
+
+
+class _Prepared(NamedTuple):
+    """The preparation of commands for the tables that were used last. It only saves work: commands stay enabled."""
+
+    tables: object
+    enabled: Mapping[str, Signature]
+    attributes: dict[str, Any]
+    """Those of `self`: its `Frame` and its bound tables."""
 
 
 class Definition:
@@ -62,8 +71,7 @@ class Definition:
             **{name: commands[name].text for name in sorted(commands)},
             **{name: self.tables[name].text for name in sorted(self.tables)},
         }
-        self._enabled: tuple[object, Mapping[str, Signature]] = (None, {})
-        """The tables that were used last, and the commands known to be enabled there. It only saves a read: they stay enabled."""
+        self._prepared = _Prepared(None, {}, {})
 
     def _add(self, owner: type, name: str, member: object, scope: Scope) -> None:
         if name == "__init__":
@@ -89,38 +97,43 @@ class Definition:
         if type(command) is not list or len(command) != 2 or type(command[0]) is not str:
             raise Rejected("malformed command", subject=self.name, remedy="call the commands at a handle")
         name, given = command
-        known, enabled = self._enabled
+        known, enabled, attributes = self._prepared
         method = enabled.get(name) if known is tables else None
         if method is None:
             if name.startswith("."):
                 return self._maintain(name, given, ObjectRows(tables, time))
-            method = self._command(name, tables)
+            method, attributes = self._command(name, tables)
         try:
             arguments = method.decode(given)
         except Mismatch as error:
             raise self._other_arguments(name, error, tables) from None
-        return self._run(name, method, arguments, Frame(tables, time))
+        attributes["_context"].time = time
+        return self._run(name, method, arguments, attributes)
 
-    def _run(self, name: str, method: Signature, arguments: dict[str, Any], frame: Frame) -> Value:
+    def _run(self, name: str, method: Signature, arguments: dict[str, Any], attributes: dict[str, Any]) -> Value:
+        """Each call has a new `self`, so that nothing outlasts it there."""
         owner: Any = object.__new__(self.kind)
-        owner.__dict__["_context"] = frame
+        owner.__dict__.update(attributes)
         result = method.function(owner, **arguments)
         try:
             return method.result.encode(result)
         except Mismatch as error:
             raise TypeError(f"the result of {self.name}.{name}: {error}") from None
 
-    def _command(self, name: str, tables: ReadTables) -> Signature:
+    def _command(self, name: str, tables: ReadTables) -> tuple[Signature, dict[str, Any]]:
         catalog = self.check(tables)
         enabled, usable = catalog.enabled.get(self.version, ()), catalog.usable(self.version)
-        self._enabled = (tables, {each: self.methods[each] for each in enabled if each in self.methods})
+        frame = Frame(tables, 0)
+        attributes = {"_context": frame, **{each: BoundTable(kind, frame) for each, kind in self.tables.items()}}
+        commands = {each: self.methods[each] for each in enabled if each in self.methods}
+        self._prepared = _Prepared(tables, commands, attributes)
         signature = (self.signatures if usable is None else usable).get(name, "")
         if not signature.startswith("("):
             hosts = catalog.hosts_without(lambda versions: any(name in each for each in versions.values()))
             text = f"{hosts} must have it first" if hosts else "the members' programs do not have it alike"
             raise self._not_enabled(f"the command {self.name}.{name:.80} is not enabled: {text}", hosts)
         self._compare({name: signature})
-        return self.methods[name]
+        return self.methods[name], attributes
 
     def _other_arguments(self, name: str, error: Mismatch, tables: ReadTables) -> Rejected:
         hosts = Catalog.read(tables).hosts_without(lambda versions: max(versions, default=0) > self.version)
@@ -177,7 +190,7 @@ class Definition:
         except Mismatch as error:
             text = f"{self.name}.{name} in the node's program: {error}"
             raise Rejected(text, subject=self.name, remedy="start the node with this version of the class") from None
-        return self._run(name, method, arguments, ReadFrame(tables, time))
+        return self._run(name, method, arguments, {"_context": ReadFrame(tables, time)})
 
 
 def _members(kind: type, root: type) -> Iterator[tuple[type, str, object, Scope]]:

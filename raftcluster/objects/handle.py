@@ -9,12 +9,13 @@ from typing import Any, Protocol
 from raftcluster.aio import AsyncIteration, Iteration
 from raftcluster.arguments import check_deadline, invalid, to_staleness
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, Rejected
-from raftcluster.host import Consistency
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
+from raftcluster.host import Completion, Consistency
 from raftcluster.objects.context import Function, outside_command
 from raftcluster.objects.definition import WATCH, Definition
 from raftcluster.objects.encoding import Mismatch
 from raftcluster.objects.rows import ObjectRows, Page
+from raftcluster.request_ids import request_id
 
 
 class ObjectReads(Protocol):
@@ -34,6 +35,9 @@ class ObjectHost(Protocol):
     def objects(self) -> ObjectReads: ...
     def propose(self, machine: str, command: Value, *, deadline: float = ...) -> Value: ...
     async def apropose(self, machine: str, command: Value, *, deadline: float = ...) -> Value: ...
+    def submit(
+        self, machine: str, command: Value, callback: Completion, *, id: bytes | None = ..., deadline: float = ...
+    ) -> None: ...
 
 
 class Handle:
@@ -66,6 +70,25 @@ class Handle:
         except Rejected as error:
             raise self._own(error) from None
         return self._result(method, plain)
+
+    def submit(
+        self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
+    ) -> None:
+        if not method.is_command:
+            raise Rejected(f"{method.name} is a read", subject=method.name, remedy="call it, or await its acall")
+
+        def on_result(plain: Value, error: RaftclusterError | None) -> None:
+            if error is not None:
+                return callback(None, self._own(error) if isinstance(error, Rejected) else error)
+            try:
+                result = self._result(method, plain)
+            except OutcomeUnknown as unknown:
+                return callback(None, unknown)
+            return callback(result, None)
+
+        request = self._request(method.name, arguments, named)
+        host = self._host or self._bound()
+        host.submit(self._definition.name, request, on_result, id=request_id(None), deadline=self._deadline)
 
     @property
     def time(self) -> int:

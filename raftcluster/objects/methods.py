@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError
 from raftcluster.objects.encoding import Encoding, Mismatch, Scope, convert_field, encoding_of
 
 P = ParamSpec("P")
@@ -66,6 +67,13 @@ class BoundMethod(Generic[P, R]):
     async def acall(self, *arguments: P.args, **named: P.kwargs) -> R:
         """The call from asyncio. Commands that are under way together share their writes to the disks."""
         return await self._owner._context.arun(self._method, arguments, named)  # type: ignore[no-any-return]
+
+    def submit(
+        self, callback: Callable[[R | None, RaftclusterError | None], object], /, *arguments: P.args, **named: P.kwargs
+    ) -> None:
+        """A command without waiting, which is the fastest way to call it. `callback(result, error)` gets the outcome on a thread
+        of the node or worker, so it must not block."""
+        self._owner._context.submit(self._method, callback, arguments, named)
 
 
 class Signature:

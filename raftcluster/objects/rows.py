@@ -1,12 +1,13 @@
 """The rows of all tables of one replicated object, with their expiry, their number and their last changes. Pure.
 
-    rows      prefix + key              -> expiry (8 bytes; 0: never), version of the class (4 bytes), packed value
-    expiry    expiry + prefix + key     -> nothing
+    rows      prefix + key              -> expiry (8 bytes; 0: never), version of the class (4), due time (8), packed value
+    expiry    due time + prefix + key   -> nothing
     changes   prefix + number           -> packed [key, row or None]; from the first watch of that table on
     facts     prefix                    -> `_Counts`
               ".catalog", ".draws"      see `catalog`, `random_numbers`
 
 The prefix of a table is its name and 0x00. Times are milliseconds of cluster time. An expired row is hidden until it is removed.
+A row's due time is never after its expiry. It stays when the expiry is extended, so that the renewal of a `ttl` is one write.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftcluster.machine import Tables
 from raftcluster.machines.common import NUMBER
 
 ROWS, EXPIRY, CHANGES, FACTS = TABLES = ("rows", "expiry", "changes", "facts")
-HEAD: Final = Struct(">QI")
+HEAD: Final = Struct(">QIQ")
 KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
 """Of a prefix and a key together."""
 
@@ -30,6 +31,7 @@ Page = tuple[list[tuple[bytes, bytes]], bytes | None]
 """Rows, and the key with which the next page begins; None after the last page."""
 
 _NEVER: Final = bytes(NUMBER.size)
+_DUE: Final = slice(HEAD.size - NUMBER.size, HEAD.size)
 _COUNTS: Final = Struct(">QQQQ")
 _EMPTY: Final = bytes(_COUNTS.size)
 
@@ -75,7 +77,7 @@ class ObjectRows:
         """The number of a table's rows. It passes over those that have expired and are not removed yet."""
         total, start = self.counts(prefix).rows, b""
         while due := self.due(limits.SCAN_ROWS, start):
-            total -= sum(key.startswith(prefix, NUMBER.size) for key in due)
+            total -= sum(key.startswith(prefix, NUMBER.size) and not self.get(key[NUMBER.size :]) for key in due)
             start = due[-1] + b"\0"
         return total
 
@@ -101,23 +103,29 @@ class ObjectRows:
         """Put the row under `key`, which begins with `prefix`; None removes it."""
         tables = self.tables
         old = tables.get(ROWS, key)
+        before, after = old[_DUE] if old else _NEVER, row[_DUE] if row else _NEVER
         if row is not None:
+            if _NEVER < before < after:
+                row, after = _with_due_time(row, before), before
             tables.put(ROWS, key, row)
         elif old is not None:
             tables.delete(ROWS, key)
         else:
             return
-        before, after = (old or _NEVER)[: NUMBER.size], (row or _NEVER)[: NUMBER.size]
         if before != after:
-            if before != _NEVER:
-                tables.delete(EXPIRY, before + key)
-            if after != _NEVER:
-                tables.put(EXPIRY, after + key, b"")
+            self._move(key, before, after)
         rows, first, last, size = _COUNTS.unpack(tables.get(FACTS, prefix) or _EMPTY)
         if first:
             first, last, size = self._keep_change(prefix, pack([key[len(prefix) :], row]), first, last + 1, size)
         if first or old is None or row is None:
             tables.put(FACTS, prefix, _COUNTS.pack(rows + (old is None) - (row is None), first, last, size))
+
+    def _move(self, key: bytes, before: bytes, after: bytes) -> None:
+        """Change the due time of `key` in `expiry`."""
+        if before != _NEVER:
+            self.tables.delete(EXPIRY, before + key)
+        if after != _NEVER:
+            self.tables.put(EXPIRY, after + key, b"")
 
     def _keep_change(self, prefix: bytes, change: bytes, first: int, last: int, size: int) -> tuple[int, int, int]:
         self.tables.put(CHANGES, prefix + NUMBER.pack(last), change)
@@ -139,7 +147,11 @@ class ObjectRows:
         due = self.due(limits.OBJECT_SWEEP_ROWS)
         for each in due:
             key = each[NUMBER.size :]
-            self.write(key[: key.index(0) + 1], key, None)
+            if row := self.get(key):  # Its expiry has been extended.
+                self.tables.put(ROWS, key, _with_due_time(row, row[: NUMBER.size]))
+                self._move(key, row[_DUE], row[: NUMBER.size])
+            else:
+                self.write(key[: key.index(0) + 1], key, None)
         return len(due) == limits.OBJECT_SWEEP_ROWS
 
     @contextmanager
@@ -185,6 +197,10 @@ class _Undoable:
                 self._tables.delete(table, key)
             else:
                 self._tables.put(table, key, value)
+
+
+def _with_due_time(row: bytes, due: bytes) -> bytes:
+    return row[: _DUE.start] + due + row[_DUE.stop :]
 
 
 def _fitting(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:

@@ -32,10 +32,15 @@ class TableType:
         if not all(type(each) is int and 0 < each < version for each in upgrades):
             raise Mismatch(f"upgrade= names a version that is not below {version}", "raise version= of the class")
         self._upgrades = [(last, upgrades[last], _parameter(upgrades[last], scope)) for last in sorted(upgrades)]
+        self._text_prefix = self.prefix + encode_key("")
+        self._text_length = KEY_BYTES - len(self._text_prefix) if self._key.text in ("Any", "str") else -1
+        """Of the longest ASCII key that needs no further check."""
         self._max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         self.text = f"Table[{self._key.text}, {self._value.text}] of {self._max_bytes} bytes"
 
     def to_key(self, key: object) -> bytes:
+        if type(key) is str and len(key) <= self._text_length and key.isascii():
+            return self._text_prefix + key.encode()
         try:
             if self._key is not ANY:
                 self._key.encode(key)
@@ -59,7 +64,7 @@ class TableType:
 
     def to_row(self, value: object, expiry: int) -> bytes:
         try:
-            row = HEAD.pack(expiry, self._version) + pack(self._value.encode(value))
+            row = HEAD.pack(expiry, self._version, expiry) + pack(self._value.encode(value))
         except Mismatch as error:
             raise self._refused(f"a value of {self.name}: {error}", "pass a value of the table's type") from None
         if len(row) - HEAD.size > self._max_bytes:

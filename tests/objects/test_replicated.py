@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcluster import Rejected, StateMachine, limits
+from raftcluster import Rejected, StateMachine, Unavailable, limits, once
 from raftcluster.objects import Change, FellBehind, NoSuchKey, Replicated, Table, command, read
 from tests.objects.hosts import ObjectHost, handle
 
@@ -102,6 +102,51 @@ def test_asyncio_has_commands_reads_tables_and_errors():
         return await bank.total.acall(), await bank.balances.aget("ben", 0), await bank.balances.alen(), items
 
     assert asyncio.run(use()) == (3, 0, 1, [("anna", 3)])
+
+
+def test_a_submitted_command_gives_its_callback_the_typed_result_or_the_own_error():
+    bank, host = handle(Bank)
+    outcomes = []
+
+    def on_result(result, error):
+        outcomes.append((result, type(error) if error else None))
+
+    bank.add.submit(on_result, "anna", amount=5)
+    bank.transfer.submit(on_result, "anna", "ben", 2)
+    bank.add.submit(on_result, "anna", -4)
+    host.failure = Unavailable("no quorum")
+    bank.add.submit(on_result, "anna")
+    assert outcomes == [(5, None), ((3, 2), None), (None, Overdrawn), (None, Unavailable)]
+    with pytest.raises(Rejected, match="account: int where str"):
+        bank.add.submit(on_result, 1)
+    with pytest.raises(Rejected, match="total is a read"):
+        bank.total.submit(on_result)
+
+
+def test_a_submitted_command_takes_the_request_id_of_once():
+    bank, _ = handle(Bank)
+    results = []
+    for _ in range(2):
+        with once(bytes(16)):
+            bank.add.submit(lambda result, error: results.append(result), "anna")
+    assert results == [1, 1]
+
+
+def test_a_row_whose_expiry_is_extended_outlives_its_first_one():
+    bank, host = handle(Bank)
+    bank.add("anna", ttl=10)
+    index = host.stored("bank", "expiry")
+    bank.add("anna", ttl=100)
+    assert host.stored("bank", "expiry") == index
+    host.advance(50)
+    assert len(bank.balances) == 1
+    host.sweep()
+    assert (bank.balances["anna"], len(bank.balances), len(host.stored("bank", "expiry"))) == (2, 1, 1)
+    bank.add("anna", ttl=1)
+    host.advance(1)
+    assert len(bank.balances) == 0
+    host.sweep()
+    assert host.stored("bank", "rows") == host.stored("bank", "expiry") == []
 
 
 def test_a_missing_key_is_a_key_error_at_a_handle_and_from_a_command():
