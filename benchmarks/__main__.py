@@ -19,6 +19,7 @@ from rich.console import Console
 
 from benchmarks import curve, lists, maillog, plot, report, scale, table, timeline
 from benchmarks.load import HEADLINE, IN_FLIGHT, Peer, Sample
+from benchmarks.objects import comparison, memory
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.hashicorp import Hashicorp
 from benchmarks.peers.ours import Ours, OurServers, OursFilled
@@ -43,8 +44,10 @@ SYSTEMS: list[tuple[str, Callable[[Path], Peer]]] = [
     ("ours", partial(OurServers, nodes=1)),
 ]
 """In the order of a round: the two sides of each target are neighbours."""
-PEERS = sorted({name for name, _ in SYSTEMS})
-USUAL = "ours,hashicorp,etcd"
+OBJECTS = "objects"
+"""No system of the greylist's rounds: replicated objects beside PySyncObj's, in rounds of their own."""
+PEERS = sorted({OBJECTS, *(name for name, _ in SYSTEMS)})
+USUAL = f"ours,hashicorp,etcd,{OBJECTS}"
 WIDTH_WITHOUT_TERMINAL = 140
 
 
@@ -112,6 +115,14 @@ def _arguments() -> argparse.Namespace:
         action="store_true",
         help="instead: what a new key costs the disk, by the size of its table and of the generations of runs",
     )
+    parser.add_argument(
+        "--memory",
+        type=int,
+        nargs="?",
+        const=1_000_000,
+        metavar="ROWS",
+        help="instead: a node's memory with so many (default %(const)s) in an object's table, and in the greylist's",
+    )
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1_000_000), help="of the curve's keys (any)")
     parser.add_argument(
         "--counted", action="store_true", help="instead: entries, fsyncs, messages and bytes of 1,000 checks"
@@ -159,6 +170,9 @@ def main() -> None:
         if options.json:
             options.json.write_text(json.dumps(points, indent=1))
         return
+    if options.memory:
+        memory.run(options.directory / "memory", options.memory)
+        return
     if options.table:
         raise SystemExit(table.run(options.directory, options.table, 5 * options.seconds))
     if options.lists:
@@ -196,13 +210,17 @@ def _compare(options: argparse.Namespace) -> None:
         descriptions: dict[str, object] = {}
         for peer in peers:
             descriptions.setdefault(peer.name, peer.describe())
+        has_objects = OBJECTS in options.peers.split(",") and not options.filled
+        objects = comparison.measure(plan, data, progress) if has_objects else []
     finally:
         shutil.rmtree(work)
-    report.show(console, cells, environment, descriptions, asdict(plan))
+    if peers:
+        report.show(console, cells, environment, descriptions, asdict(plan))
+    if objects:
+        comparison.show(console, objects)
     if options.json:
-        options.json.write_text(
-            json.dumps(report.as_json(cells, environment, descriptions, asdict(plan)), indent=1, default=dict)
-        )
+        found = report.as_json(cells, environment, descriptions, asdict(plan))
+        options.json.write_text(json.dumps({**found, OBJECTS: [*map(asdict, objects)]}, indent=1, default=dict))
 
 
 if __name__ == "__main__":

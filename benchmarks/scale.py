@@ -221,12 +221,12 @@ def _idle(figures: Figures, servers: Mapping[str, psutil.Process]) -> None:
 
 def _memory(figures: Figures, servers: Mapping[str, psutil.Process]) -> None:
     """Of the largest process: what is its own, and all that is mapped."""
-    found = [(_anonymous(each.pid), each.memory_info().rss) for each in servers.values()]
+    found = [(anonymous_bytes(each.pid), each.memory_info().rss) for each in servers.values()]
     figures.note("private MB", max(own for own, _ in found) / 1e6)
     figures.note("resident MB", max(rss for _, rss in found) / 1e6)
 
 
-def _anonymous(pid: int) -> int:
+def anonymous_bytes(pid: int) -> int:
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         if line.startswith("Anonymous:"):
             return int(line.split()[1]) * 1024

@@ -50,6 +50,7 @@ class Ours:
     """A `Peer` (benchmarks/load.py). Not thread-safe."""
 
     name = "ours"
+    machines: Sequence[raftcluster.StateMachine] = ()
 
     def __init__(self, directory: Path, nodes: int = NODES) -> None:
         self.directory = directory
@@ -68,7 +69,10 @@ class Ours:
                 raftcluster.init(self.directory / name, cluster="benchmark", node=name, listen=address)
             else:
                 token = self._ask(self._children[0], "invite", name)
-                raftcluster.join(self.directory / name, address=self._first, token=token, node=name, listen=address)
+                path = self.directory / name
+                raftcluster.join(
+                    path, address=self._first, token=token, node=name, listen=address, machines=self.machines
+                )
             self._open(name)
         eventually(self._complete, START_SECONDS, "all nodes vote and know the leader")
 
