@@ -278,10 +278,10 @@ def _record(kind: Any, scope: Scope) -> Encoding:
         raise Mismatch(f"{kind.__name__} contains itself", "give each one a row, and refer to it by its key")
     hints, is_dict = scope.hints(kind), typing.is_typeddict(kind)
     names = list(getattr(kind, "_fields", hints))
-    if dataclasses.is_dataclass(kind):
+    if hasattr(kind, "__dataclass_fields__"):
         names = [each.name for each in dataclasses.fields(kind)]
         if not all(each.init for each in dataclasses.fields(kind)):
-            raise Mismatch(f"{kind.__name__} has a field with init=False", "make that a property")  # type: ignore[union-attr]
+            raise Mismatch(f"{kind.__name__} has a field with init=False", "make that a property")
     inner = scope._replace(records=(*scope.records, kind))
     fields = {
         name: convert_field(name, lambda hint: encoding_of(hint, inner), hints.get(name, Any)) for name in sorted(names)

@@ -181,7 +181,7 @@ class Cluster:
 
         The clocks of the process stay, and with them deadlines and the time for which a holder trusts its lease.
         """
-        if not isinstance(seconds, int | float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
+        if type(seconds) not in (int, float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
             raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in all")
         self._advanced_ms += math.ceil(seconds * 1000)
         if (leader := self._wait_for_majority()) is not None:
@@ -330,7 +330,7 @@ class Cluster:
 
     # ---- waiting
 
-    def _wait(self, attempt: Callable[[], T], what: str) -> T:
+    def _wait(self, attempt: Callable[[], T | None], what: str) -> T:
         """The first result of `attempt` that is true. It is repeated as well when the cluster does not answer in time."""
         end, cause = time.monotonic() + limits.TESTING_SECONDS, None
         while time.monotonic() < end:

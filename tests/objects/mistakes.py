@@ -1,0 +1,78 @@
+"""Mistakes that mypy and pyright must find, for `check_types`: a comment that ignores nothing is an error. It is never run."""
+
+from dataclasses import dataclass
+from typing import assert_type
+
+from raftcluster import Node, Worker
+from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
+from raftcluster.testing import Cluster
+
+
+@dataclass
+class User:
+    name: str
+
+
+class Limits(Replicated, name="limits"):
+    sent = Table(int)
+    users = Table(User, key=tuple[str, int])
+
+    @command
+    def take(self, user: str, count: int, limit: int = 100) -> int:
+        self.sent.set(user, "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+        return self.used(count)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+
+    @read
+    def used(self, user: str) -> int:
+        return self.sent.get(user, 0)
+
+
+class Users(Dict[str, User], name="users"): ...
+
+
+class Jobs(Queue[str], name="jobs"): ...
+
+
+def without_mistakes() -> None:
+    with Cluster(3, Limits) as cluster:
+        assert Limits(cluster[0]).take("anna", 60) == 40
+        cluster.stop(0)
+        assert Limits(cluster[1]).sent.get("anna", 0) == 60
+
+
+def commands(node: Node, worker: Worker) -> None:
+    assert_type(Limits(node).take("anna", 1), int)
+    Limits(node).take("anna", "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    Limits(worker).take("anna")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    Limits(node).take("anna", 1, limt=5)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    Limits(node).take("anna", 1).upper()  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    Limits(node).tkae("anna", 1)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    Limits("node")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+
+
+async def from_asyncio(limits: Limits) -> None:
+    assert_type(await limits.take.acall("anna", 1), int)
+    await limits.take.acall("anna", "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    len(await limits.used.acall("anna"))  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    await limits.tkae.acall("anna", 1)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def tables(limits: Limits) -> None:
+    assert_type(next(limits.users.items()), tuple[tuple[str, int], User])
+    assert_type(next(limits.users.watch()).value, User | None)
+    limits.users.expires("anna")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    print(limits.sent.get("anna") + 1)  # type: ignore[operator]  # pyright: ignore[reportOptionalOperand]
+    limits.snet.get("anna")  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def ready_made(users: Users, jobs: Jobs) -> None:
+    assert_type(users.setdefault("anna", User("Anna")), User)
+    users.set("anna", "Anna")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    users[1] = User("Anna")  # type: ignore[index]  # pyright: ignore[reportArgumentType]
+    print(users["anna"].nmae)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    users.delte("anna")  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    jobs.put(1)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    print(jobs.take().id)  # type: ignore[union-attr]  # pyright: ignore[reportOptionalMemberAccess]
+    jobs.ack(1)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    if delivery := jobs.take():
+        assert_type(delivery.item, str)
