@@ -15,7 +15,7 @@ from raftcluster import failpoints, limits
 from raftcluster.codec import Value, is_readable, pack
 from raftcluster.consensus import operations
 from raftcluster.consensus.operations import Operation, Result, Ring
-from raftcluster.errors import Rejected, StorageFailed, StorageRefusal
+from raftcluster.errors import DataVersion, Rejected, StorageFailed, StorageRefusal
 from raftcluster.feature_gate import FeatureGate, GatedMachine
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.native import FieldsInC, in_c
@@ -182,14 +182,14 @@ class Applier(FieldsInC["Applier"]):
                 results.append(result)
         return results
 
-    def _stop(self, error: StorageRefusal | MemoryError, tables: Tables) -> StorageFailed:
+    def _stop(self, error: StorageRefusal | MemoryError, tables: Tables) -> StorageRefusal:
         """The error that stops this node in a call of the machine that owns `tables`."""
         name = next(name for name, (_, own) in self._machines.items() if own is tables)
         reason, remedy = "out of memory", "free memory, or correct the state machine; then restart the node"
         if isinstance(error, StorageRefusal):
             reason, remedy = error.message, error.remedy or "check the disk, then restart the node"
         text = f"the state machine {name!a} cannot apply log entry {self._index}: {reason}"
-        return StorageFailed(text, subject=name, remedy=remedy)
+        return (DataVersion if isinstance(error, DataVersion) else StorageFailed)(text, subject=name, remedy=remedy)
 
 
 def _tick(machine: StateMachine, tables: Tables, stamp: int) -> Value:

@@ -22,6 +22,7 @@ from typing import Any, TypedDict, TypeVar, Unpack
 from raftcluster import limits
 from raftcluster.aio import twin
 from raftcluster.apis.config.api import Config
+from raftcluster.apis.leaders import LeaderCallback, Leaders
 from raftcluster.apis.leases.api import Leases
 from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
@@ -146,6 +147,7 @@ class Node:
     notifications: Notifications
     quarantine: Quarantine
     objects: Objects
+    leaders: Leaders
     maillog: MailLog
     members: Members
     tokens: Tokens
@@ -257,8 +259,12 @@ class Node:
             self.notifications, self.quarantine = Notifications(host), Quarantine(host)
             self.config = Config(host, local, lambda: {each.node_id for each in self.members.list()})
             self.lease = Leases(host)
-            self.objects = Objects(host, self.query, everything.versions, self._member_names, self._is_leader)
-            self.objects.check(self.schemas(), self._replica.applier.tables)
+            self.objects = Objects(
+                host, self.query, everything.versions, self.schemas, self._member_names, self._is_leader
+            )
+            self.objects.check(self._replica.applier.tables)
+            self.leaders = Leaders(self._leader_name)
+            host.on_role(self.leaders.signal)
             self.maillog = self._own(MailLog(directory.maillog, self.config.local, facts))
             self.activity = Activity()
             gate = FeatureGate(self._replica.applier.tables("cluster"))
@@ -386,6 +392,7 @@ class Node:
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):
                 self._undo.callback(api.close)
+            self._undo.callback(self.leaders.close)
             self._undo.callback(self._ending.set)
             self._overview.start()
         except BaseException:
@@ -447,7 +454,7 @@ class Node:
                 view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
                 if view.facts is not None:
                     self._wait_for_defaults(view)
-                    self.objects.announce()
+                    self._announce_objects(end)
                     self._lab.join(max(0.0, end - time.monotonic()))
                     return
                 raise Unavailable("the cluster's genesis is not committed yet", subject=self.name)
@@ -461,6 +468,13 @@ class Node:
                         remedy="start a majority of the members, or open with ready_seconds=0",
                     ) from error
                 self._role_changed.wait(min(0.05, max(0.0, end - time.monotonic())))
+
+    def _announce_objects(self, end: float) -> None:
+        """A new command is usable when the last member's `open` returns. A program that lacks an enabled one stops here."""
+        while not self.objects.announce() and time.monotonic() < end:
+            if self._runtime.failure is not None:
+                raise Unavailable("the node has stopped", subject=self.name)
+            self._rest(0.05)
 
     def _wait_for_promotion(self, end: float) -> None:
         """Until a new member votes, the cluster tolerates fewer failures than its embedder counts on."""
@@ -553,13 +567,15 @@ class Node:
 
         The command is copied at the call. The result is a copy of plain values, as it is for a retry or a worker.
         """
-        return plain_copy(self._runtime.propose(machine, plain_copy(command), id=id, deadline=deadline))
+        return plain_copy(self._runtime.propose(machine, self._accepted(machine, command), id=id, deadline=deadline))
 
     async def apropose(
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """`propose` from asyncio."""
-        return plain_copy(await self._runtime.apropose(machine, plain_copy(command), id=id, deadline=deadline))
+        return plain_copy(
+            await self._runtime.apropose(machine, self._accepted(machine, command), id=id, deadline=deadline)
+        )
 
     def submit(
         self,
@@ -575,7 +591,13 @@ class Node:
         def on_result(value: Value, error: RaftclusterError | None) -> None:
             callback(plain_copy(value), error)
 
-        self._runtime.submit(machine, plain_copy(command), on_result, id=id, deadline=deadline)
+        self._runtime.submit(machine, self._accepted(machine, command), on_result, id=id, deadline=deadline)
+
+    def _accepted(self, machine: str, command: Value) -> Value:
+        """A copy of a caller's command. Raises `Rejected`."""
+        copy = plain_copy(command)
+        self.objects.check_command(machine, copy)
+        return copy
 
     def query(
         self,
@@ -608,6 +630,13 @@ class Node:
         self._runtime.on_apply(machine, callback)
 
     # ---- leadership, status
+
+    def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
+        """Call `callback(name)` with the leader that this node knows, now and after each change; with None while there is none.
+
+        It runs on a thread of its own, and may call the node. Changes while it runs count as one. `close()` of the result ends it.
+        """
+        return self.leaders.add(LeaderCallback(self.leaders.watch, callback))
 
     def transfer(self, node: str | None = None, *, reason: str = "", author: str = "", deadline: float = 5.0) -> str:
         """Move leadership to the member `node` (name or id; by default whichever other voter has most); the new leader's id.
@@ -789,9 +818,18 @@ class Node:
     def _is_leader(self) -> bool:
         return self._leadership()[0] == self.id
 
-    def _member_names(self, consistency: Consistency) -> dict[str, str]:
+    def _leader_name(self) -> str | None:
+        leader, _ = self._leadership()
+        if leader is None:
+            return None
+        if leader == self.id:
+            return self.name
+        return self._member_names("local")[0].get(leader) or self.mesh.label(leader)
+
+    def _member_names(self, consistency: Consistency) -> tuple[dict[str, str], int]:
+        """Id -> name, and the revision of the members' table."""
         view = self._runtime.query("cluster", ClusterView.read, consistency=consistency)
-        return {node_id: each.name for node_id, each in view.live().items()}
+        return {node_id: each.name for node_id, each in view.live().items()}, view.revision
 
     # ---- callbacks of the parts
 

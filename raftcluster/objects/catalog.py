@@ -31,6 +31,8 @@ class Announcement:
     """Two during a migration."""
     members: dict[str, str]
     """Id -> name, by a linearizable read: a command cannot read the members' table."""
+    revision: int
+    """Of the members' table at that read. It also rises with a restore or a recovery."""
 
 
 @dataclass(slots=True)
@@ -38,6 +40,7 @@ class Catalog:
     """The stored row."""
 
     members: dict[str, str] = field(default_factory=dict)
+    revision: int = 0
     announced: dict[str, dict[int, Signatures]] = field(default_factory=dict)
     enabled: dict[int, Signatures] = field(default_factory=dict)
 
@@ -52,9 +55,13 @@ class Catalog:
 
     def add(self, announcement: Announcement, tables: Tables) -> None:
         """Enable what all members have now, and write the row."""
-        self.members, announced = announcement.members, {**self.announced, announcement.node: announcement.versions}
+        if not all(self.enabled.get(n, {}).items() <= own.items() for n, own in announcement.versions.items()):
+            return  # Its node stops, and must not bar the program that it ran before.
+        if announcement.revision >= self.revision:  # Else a member that has joined meanwhile would not count.
+            self.members, self.revision = announcement.members, announcement.revision
+        announced = {**self.announced, announcement.node: announcement.versions}
         self.announced = {node: versions for node, versions in announced.items() if node in self.members}
-        for version in announcement.versions:
+        for version in sorted({version for versions in self.announced.values() for version in versions}):
             if all(version in self.announced.get(node, ()) for node in self.members):
                 self.enabled[version] = {**(self._common(version) or {}), **self.enabled.get(version, {})}
         tables.put(FACTS, _KEY, pack(_CATALOG.encode(self)))

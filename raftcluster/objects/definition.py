@@ -4,6 +4,8 @@ commands   [name, {parameter: argument}]
            [".announce", announcement], [".watch", table], [".sweep", None]
 reads      [name, {parameter: argument}]
            [".get", [key]], [".page", [start, stop, limit]], [".count", [prefix]], [".time", []]
+
+The log keeps the texts of rejections, so those of this package are replicated state, too: they never change.
 """
 
 from __future__ import annotations
@@ -149,7 +151,7 @@ class Definition:
     def _maintain(self, verb: str, given: Value, rows: ObjectRows) -> Value:
         if verb == SWEEP:
             return rows.sweep()
-        if verb == WATCH and type(given) is str and given.isidentifier():
+        if verb == WATCH and type(given) is str and "\0" not in given:
             return rows.watch(given.encode() + b"\0")
         try:
             announcement = ANNOUNCEMENT.decode(given if verb == ANNOUNCE else None)
@@ -203,8 +205,11 @@ def _members(kind: type, root: type) -> Iterator[tuple[type, str, object, Scope]
         for base in vars(owner).get("__orig_bases__", ()):
             scopes.setdefault(typing.get_origin(base), scope.within(base))
         for name, member in vars(owner).items():
+            if name in ("name", "schema") and "_definition" in vars(owner):  # The base has a name itself.
+                continue
             if name not in seen and (name == "__init__" or not name.startswith("__")):
-                seen.add(name)
+                if not inspect.isfunction(member):  # A plain method may call the command that it overrides.
+                    seen.add(name)
                 yield owner, name, member, scope
 
 

@@ -160,10 +160,11 @@ class Handle:
     def _own(self, error: Rejected) -> Rejected:
         """The error in its own class: the log keeps only its code and texts. That class may have any constructor."""
         if error.code == "no-machine":
-            error.remedy = f"open every node with machines=[{self._definition.kind.__name__}()]"
+            own = f"{self._definition.kind.__name__}()"
+            error.remedy = f"open every node with machines=[{own}], or Migration(new={own}) in a cluster that exists"
         kind = self._definition.errors.get(error.code)
         if kind is None or isinstance(error, kind):
             return error
-        own = kind.__new__(kind)
-        Rejected.__init__(own, error.message, subject=error.subject, remedy=error.remedy)
-        return own
+        revived = kind.__new__(kind)
+        Rejected.__init__(revived, error.message, subject=error.subject, remedy=error.remedy)
+        return revived

@@ -12,7 +12,7 @@ from raftcluster.aio import AsyncIteration, Followers, Iteration
 from raftcluster.apis.stream import FellBehind, StreamCursor
 from raftcluster.background import Background
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.errors import RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.host import Consistency, Host
 from raftcluster.machine import ReadTables
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog
@@ -41,11 +41,14 @@ class Objects(Background):
         host: Host,
         query: _Query,
         machines: Iterable[object],
-        members: Callable[[Consistency], dict[str, str]],
+        schemas: Callable[[], Mapping[str, int]],
+        members: Callable[[Consistency], tuple[dict[str, str], int]],
         is_leader: Callable[[], bool],
     ) -> None:
-        """`machines` are all that the program has, with both sides of each migration. `members` returns id -> name."""
-        self._host, self._query, self._members, self._is_leader = host, query, members, is_leader
+        """`machines` are all that the program has, with both sides of each migration. `schemas` returns those that run,
+        `members` id -> name and their revision."""
+        self._host, self._query, self._schemas = host, query, schemas
+        self._members, self._is_leader = members, is_leader
         self._versions: dict[str, dict[int, Definition]] = {}
         self._followers: dict[str, Followers] = {}
         for each in machines:
@@ -55,13 +58,23 @@ class Objects(Background):
             self._followers[name] = Followers()
             host.on_apply(name, self._followers[name].signal)
         super().__init__("objects", is_needed=bool(self._versions))
+        host.on_apply("cluster", lambda index: self.wake())
 
-    def check(self, schemas: Mapping[str, int], tables: Callable[[str], ReadTables]) -> None:
+    def check(self, tables: Callable[[str], ReadTables]) -> None:
         """Before the node starts: raise `DataVersion` if a running class lacks what the cluster has enabled."""
-        for name, versions in self._versions.items():
-            if name in schemas:
-                for each in versions.values():
-                    each.check(tables(name))
+        for name in self._running():
+            for each in self._versions[name].values():
+                each.check(tables(name))
+
+    def check_command(self, machine: str, command: Value) -> None:
+        """Raise `Rejected` for a caller's announcement: a false one would stop all nodes."""
+        if type(command) is list and command and command[0] == ANNOUNCE and str(machine) in self._versions:
+            raise Rejected(f"only a node sends {ANNOUNCE}", subject=machine, remedy="call the commands at a handle")
+
+    def _running(self) -> list[str]:
+        """The objects that no migration is yet to add, or has removed or replaced by another kind of state machine."""
+        schemas = self._schemas()
+        return [name for name, versions in self._versions.items() if schemas.get(name) in versions]
 
     # ---- for handles
 
@@ -77,7 +90,19 @@ class Objects(Background):
         """Answer a handle's read with its version of the class, or else with the latest."""
         versions = self._known(machine)
         definition = versions.get(version) or versions[max(versions)]
-        return self._query(machine, partial(definition.read, request), consistency=consistency, deadline=deadline)
+        try:
+            return self._query(machine, partial(definition.read, request), consistency=consistency, deadline=deadline)
+        except (Unavailable, Refusal):
+            raise
+        except Exception as error:
+            if machine not in self._running():
+                raise _no_object(machine) from None
+            if isinstance(error, RaftclusterError):
+                raise
+            log.exception("a read of %s failed", machine)
+            failure = Rejected(f"the read failed: {type(error).__name__}", subject=machine, remedy="see the node's log")
+            failure.code = "machine-failed"
+            raise failure from error
 
     def watch(self, machine: str, table: str, since: int) -> Iteration[Value]:
         """The changes of a watched table behind that number, each with `number`, `key` and `row`."""
@@ -106,34 +131,37 @@ class Objects(Background):
 
     def _known(self, machine: str) -> dict[int, Definition]:
         if machine not in self._versions:
-            error = Rejected(f"no replicated object is called {machine!a:.80}", subject=machine)
-            error.code = "no-machine"
-            raise error
+            raise _no_object(machine)
         return self._versions[machine]
 
     # ---- upkeep
 
-    def announce(self) -> None:
-        """Bring each catalog in line with this program and the members. What fails is tried again soon."""
-        self._for_each(self._announce)
+    def announce(self) -> bool:
+        """Bring each catalog in line with this program and the members. Returns False if that has to be tried again."""
+        return self._for_each(self._announce)
 
     def _run(self) -> None:
-        while not self._closed.wait(limits.OBJECT_UPKEEP_SECONDS):
+        while not self._closed.is_set():
             self.announce()
             self._for_each(self._sweep)
+            self._wake.wait(limits.OBJECT_UPKEEP_SECONDS)
+            self._wake.clear()
 
-    def _for_each(self, work: Callable[[str], None]) -> None:
-        for name in self._versions:
+    def _for_each(self, work: Callable[[str], None]) -> bool:
+        is_done = True
+        for name in self._running():
             try:
                 work(name)
-            except RaftclusterError as error:  # No quorum, or a migration has not added the object yet.
+            except RaftclusterError as error:
                 log.debug("%s: %s", name, error)
+                is_done = False
+        return is_done
 
     def _announce(self, name: str) -> None:
         versions = {version: each.signatures for version, each in self._versions[name].items()}
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
-        if not catalog.has(Announcement(self._host.id, versions, self._members("local"))):
-            announcement = Announcement(self._host.id, versions, self._members("linearizable"))
+        if not catalog.has(Announcement(self._host.id, versions, *self._members("local"))):
+            announcement = Announcement(self._host.id, versions, *self._members("linearizable"))
             self._host.propose(name, [ANNOUNCE, ANNOUNCEMENT.encode(announcement)])
 
     def _sweep(self, name: str) -> None:
@@ -146,3 +174,9 @@ class Objects(Background):
         for each in self._followers.values():
             each.close()
         super().close()
+
+
+def _no_object(machine: str) -> Rejected:
+    error = Rejected(f"no replicated object is called {machine!a:.80}", subject=machine)
+    error.code = "no-machine"
+    return error

@@ -15,7 +15,7 @@ from raftcluster.objects.context import Context
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
-from raftcluster.objects.rows import TABLES
+from raftcluster.objects.rows import TABLES, inspect_row
 
 
 class Replicated:
@@ -33,9 +33,9 @@ class Replicated:
     errors: ClassVar[Sequence[type[Rejected]]] = ()
     """The subclasses of `Rejected` that its methods raise, each with a `code`. Callers get them with message, subject and remedy."""
 
-    name: ClassVar[str]
-    schema: ClassVar[int]
-    tables: ClassVar[Sequence[str]] = TABLES
+    name: str  # With `ClassVar`, pyright would not take it for a `StateMachine`.
+    schema: int
+    tables: Sequence[str] = TABLES
     _definition: ClassVar[Definition]
     _context: Context
 
@@ -82,6 +82,10 @@ class Replicated:
 
     def tick(self, tables: Tables, time: int) -> None:
         """For the node. It does nothing: the leader has expired rows removed by commands, also in an idle cluster."""
+
+    def inspect(self, table: str, key: bytes, value: bytes) -> None:
+        """For `verify`: see `Inspectable`."""
+        inspect_row(table, key, value)
 
     if not TYPE_CHECKING:  # Type checkers would accept any attribute.
 

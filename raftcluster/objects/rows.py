@@ -21,6 +21,7 @@ from raftcluster import limits
 from raftcluster.codec import pack, unpack
 from raftcluster.machine import Tables
 from raftcluster.machines.common import NUMBER
+from raftcluster.objects.keys import decode_key
 
 ROWS, EXPIRY, CHANGES, FACTS = TABLES = ("rows", "expiry", "changes", "facts")
 HEAD: Final = Struct(">QIQ")
@@ -166,6 +167,21 @@ class ObjectRows:
             raise
         finally:
             self.tables = outer
+
+
+def inspect_row(table: str, key: bytes, value: bytes) -> None:
+    """Raise an `Exception` for a row that does not have the format above. See `Inspectable`."""
+    if table == ROWS:
+        decode_key(key[key.index(0) + 1 :])
+        unpack(value[HEAD.size :])
+    elif table == EXPIRY:
+        if value or 0 not in key[NUMBER.size :]:
+            raise ValueError("no expiry of a row")
+    elif table == CHANGES:
+        changed, _ = unpack(value)
+        decode_key(changed)
+    elif key.endswith(b"\0"):
+        _COUNTS.unpack(value)
 
 
 class _Undoable:

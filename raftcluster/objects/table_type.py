@@ -37,6 +37,7 @@ class TableType:
         """Of the longest ASCII key that needs no further check."""
         self._max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         self.text = f"Table[{self._key.text}, {self._value.text}] of {self._max_bytes} bytes"
+        self.text += "".join(f", after version {last} from {old.text}" for last, _, old in self._upgrades)
 
     def to_key(self, key: object) -> bytes:
         if type(key) is str and len(key) <= self._text_length and key.isascii():

@@ -20,6 +20,7 @@ from raftcluster.apis.config.api import Config
 from raftcluster.apis.config.local_keys import LocalConfig
 from raftcluster.apis.config.reconciler import Versions, read_changed
 from raftcluster.apis.config.typed_settings import read_values, register_schema
+from raftcluster.apis.leaders import Leaders
 from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.apis.stream import ConsumerCursor
@@ -73,9 +74,10 @@ class Items:
 
 
 def _propose(node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS) -> Value:
+    """`Node.submit`, which lacks only the server's callback and request id."""
     if machine in BUILT_IN and machine != lease.NAME:
         raise Rejected(f"{machine} takes no commands of workers", subject=machine, remedy="use its methods")
-    return node.propose(machine, command, deadline=deadline)
+    return partial(node.submit, machine, command, deadline=deadline)
 
 
 def _rows(
@@ -346,6 +348,7 @@ class RemoteMailLog(ApiPart):
 register(Call("config.schema", Config.register, register_schema))
 register(Call("config.values", Config.load, read_values))
 register(Call("config.changed", _changed, _changed, is_stream=True))
+register(Call("leaders.watch", Leaders.watch, is_stream=True))
 register(Call("propose", _propose, _propose))
 register(Call("query", _rows, _rows))
 

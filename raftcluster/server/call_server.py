@@ -1,9 +1,9 @@
 """The sockets on which other processes of the host call the node: the control socket and the worker socket.
 
-Theory of operation. One thread runs an asyncio loop with the connections. A greylist check is submitted to the node from there, without a
-thread of its own; its verdict comes back from the tick thread through a mailbox, so hundreds can be pending. Every other call may wait, so
-it runs on one of a few threads, under the client's request id (`once`): a worker that lost its connection repeats the call with the same id,
-and it takes effect once. A stream has a thread while its client listens; it is at most `limits.WORKER_WINDOW` items ahead of the client.
+Theory of operation. One thread runs an asyncio loop with the connections. A greylist check or a command is submitted to the node from there,
+without a thread of its own; its result comes back from the tick thread through a mailbox, so hundreds can be pending. Every other call may
+wait, so it runs on one of a few threads. Each has the client's request id (`once`): a worker that lost its connection repeats the call with the
+same id, and it takes effect once. A stream has a thread while its client listens; it is at most `limits.WORKER_WINDOW` items ahead of the client.
 
 Access is controlled by the permissions of the socket, the available calls by `call_table.CALLS`.
 """
@@ -181,7 +181,7 @@ class CallServer:
                 self._stream(connection, message, work)
             else:
                 self._counts["calls"] += 1
-                self._submit(connection, message, work)
+                (self._propose if message.method == "propose" else self._submit)(connection, message, work)
         except RaftclusterError as error:
             connection.send(message.number, ERROR, describe(error))
 
@@ -247,6 +247,12 @@ class CallServer:
             if result is not self._last[0]:
                 self._last = result, pack(list(_FIELDS(result)))
             connection.send_result(number, self._last[1])
+
+    def _propose(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
+        def on_result(value: Value, error: RaftclusterError | None) -> None:
+            self._mailbox.put(connection, message.number, _Answer(VALUE, value) if error is None else None, error)
+
+        self._run(message.method, lambda: work()(on_result, id=message.id))
 
     def _submit(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Value]) -> None:
         if connection.calls >= limits.WORKER_CALLS:

@@ -101,4 +101,5 @@ class NodeClient(ABC):
             arguments = {**arguments, "deadline": deadline * NODE_SHARE}
         seconds = self.timeout if deadline is None else deadline
         wait = ANSWER_SECONDS if seconds is None else seconds
-        return OutgoingCall(call, arguments, request_id(id) or os.urandom(ID_BYTES), wait, self.patience(seconds))
+        ident = id if call.is_read_only else request_id(id)  # A retry within `once` may read more often, or less.
+        return OutgoingCall(call, arguments, ident or os.urandom(ID_BYTES), wait, self.patience(seconds))

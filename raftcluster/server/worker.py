@@ -23,6 +23,8 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from raftcluster import forks, limits
+from raftcluster.aio import Followers
+from raftcluster.apis.leaders import LeaderCallback
 from raftcluster.apis.leases.api import Leases
 from raftcluster.arguments import check_deadline, invalid
 from raftcluster.codec import Value
@@ -59,6 +61,7 @@ class Worker(NodeApi):
         self._lock = threading.Lock()
         self.greylist = WorkerGreylist(self)
         self.config = WorkerConfig(self)
+        self._callbacks = Followers()
         self._begin_leases()
         forks.on_fork(self, Worker._on_fork)
 
@@ -68,7 +71,7 @@ class Worker(NodeApi):
 
     def _on_fork(self) -> None:
         """In the child, which has none of the parent's threads."""
-        self._lock = threading.Lock()
+        self._lock, self._callbacks = threading.Lock(), Followers()
         if self._connection is not None:
             self._connection = None
             self._lease_host.detach()
@@ -122,10 +125,16 @@ class Worker(NodeApi):
         arguments = {"machine": machine, "command": command, "deadline": deadline}
         connection.send(self.outgoing("propose", arguments, id), on_answer)
 
+    def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
+        """`Node.on_leader`. While the node is down there is no leader; the calls continue after its restart."""
+        self.connection()  # A closed worker is refused now, not on that thread.
+        return self._callbacks.add(LeaderCallback(lambda: self.stream("leaders.watch"), callback))
+
     def close(self) -> None:
         """Disconnect. Pending calls fail, leases expire. Idempotent. Raises `Rejected` in a callback, whose thread would wait for itself."""
         if (connection := self._connection) is not None:
             connection.check_may_wait()
+        self._callbacks.close()
         self.lease.close()
         with self._lock:
             self._closed, connection, self._connection = True, self._connection, None

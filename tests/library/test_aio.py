@@ -35,6 +35,7 @@ WITHOUT: dict[type, dict[str, str]] = {
     Node: {
         "submit": SIGNALS,
         "on_apply": SIGNALS,
+        "on_leader": SIGNALS,
         "open": "begins before there is anything: asyncio.to_thread",
         "backup": "writes a file for a while: asyncio.to_thread",
         "backup_content": ITERATED,

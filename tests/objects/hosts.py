@@ -8,7 +8,8 @@ class ObjectHost(LocalHost):
     def __init__(self, *kinds):
         machines = [kind() for kind in kinds]
         super().__init__(machines)
-        self.objects = Objects(self, self.query, machines, lambda consistency: {self.id: "mx1"}, lambda: True)
+        schemas, members = {each.name: each.schema for each in machines}, ({self.id: "mx1"}, 1)
+        self.objects = Objects(self, self.query, machines, lambda: schemas, lambda consistency: members, lambda: True)
         self.objects.announce()
 
     def advance(self, seconds):

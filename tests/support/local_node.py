@@ -55,7 +55,7 @@ class LocalNode:
             ]
         )
         self.id, self.name = self.host.id, self.host.name
-        self.propose, self.query = self.host.propose, self.host.query
+        self.propose, self.submit, self.query = self.host.propose, self.host.submit, self.host.query
         self.config = Config(self.host, MemoryRows())
         self.greylist = Greylist(self.host)
         self.lease = Leases(self.host)

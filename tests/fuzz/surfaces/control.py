@@ -61,6 +61,12 @@ def _answer(body: bytes) -> tuple[int, Any]:
         asked = protocol.request(unpack(body))
         if asked.method == "backups.schedule":  # It would create any folder that the input names.
             return protocol.VALUE, None
-        return protocol.VALUE, protocol.plain(control._run(asked.method, control._bind(asked, nobody)))
+        work = control._bind(asked, nobody)
+        if asked.method != "propose":
+            return protocol.VALUE, protocol.plain(control._run(asked.method, work))
+        results: list[tuple[Any, RaftclusterError | None]] = []
+        control._run(asked.method, lambda: work()(lambda *result: results.append(result)))
+        value, failure = results[0]
+        return (protocol.VALUE, value) if failure is None else (protocol.ERROR, protocol.describe(failure))
     except RaftclusterError as error:
         return protocol.ERROR, protocol.describe(error)

@@ -1,0 +1,78 @@
+"""Announcements in every order in which they can reach the log, and what belongs to a class's types."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster import DataVersion
+from raftcluster.objects import Queue, Replicated, Table
+from raftcluster.objects.catalog import Announcement, Catalog
+from raftcluster.objects.rows import TABLES
+from tests.objects.hosts import handle
+from tests.support.local_host import LocalTables
+
+OLD, NEW = {"take": "() -> int"}, {"take": "() -> int", "reset": "() -> None"}
+
+
+def enabled(*announcements):
+    """Each is (node, its signatures, the members that it has read, their revision)."""
+    tables = LocalTables(TABLES)
+    for node, signatures, members, revision in announcements:
+        Catalog.read(tables).add(
+            Announcement(node, {1: signatures}, {each: each for each in members}, revision), tables
+        )
+    return Catalog.read(tables).enabled[1]
+
+
+def test_an_announcement_that_a_join_has_overtaken_does_not_leave_the_new_member_behind():
+    assert enabled(("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "a", 1)) == OLD
+
+
+def test_the_removal_of_the_last_old_host_enables_the_command():
+    before = ("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "ab", 2)
+    assert enabled(*before, ("a", NEW, "a", 3), ("b", OLD, "ab", 2)) == NEW
+
+
+def test_a_refused_program_enables_nothing():
+    wrong = {**NEW, "take": "() -> str"}
+    assert enabled(("a", OLD, "a", 1), ("b", NEW, "ab", 2), ("a", wrong, "ab", 2)) == OLD
+
+
+def test_an_upgrade_of_rows_cannot_be_added_without_a_version():
+    def doubled(old: int) -> int:
+        return 2 * old
+
+    class Before(Replicated, name="sizes", version=2):
+        sizes = Table(int)
+
+    class After(Replicated, name="sizes", version=2):
+        sizes = Table(int, upgrade={1: doubled})
+
+    with pytest.raises(DataVersion, match="after version 1 from int"):
+        After._definition.check(handle(Before)[1].tables["sizes"])
+
+
+def test_a_plain_method_calls_the_command_that_it_overrides():
+    class Jobs(Queue[str], name="jobs"):
+        def put(self, item):
+            return super().put(item.lower())
+
+    jobs, _ = handle(Jobs)
+    jobs.put("SCAN")
+    assert jobs.take().item == "scan"
+
+
+def test_inspect_accepts_what_commands_write_and_finds_damage():
+    class Jobs(Queue[str], name="jobs"): ...
+
+    jobs, host = handle(Jobs)
+    with jobs._items.watch():
+        jobs.put("scan")
+    host.tables["jobs"].put("expiry", bytes(7) + b"\x01_items\0n", b"")
+    for table in TABLES:
+        rows = host.stored("jobs", table)
+        for key, value in rows:
+            Jobs().inspect(table, key, value)
+        key, value = rows[-1]
+        with pytest.raises(Exception):  # noqa: B017 - `Inspectable` allows any
+            Jobs().inspect(table, key, value + b"\xc1")

@@ -1,0 +1,215 @@
+"""Replicated objects on real nodes and in their workers. The tests share one cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import queue
+import threading
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, Rejected, Worker, once
+from raftcluster.objects import Change, NoSuchKey, Replicated, Table, command, read
+from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually, free_ports
+
+PATIENT = 30.0
+
+
+class Empty(Rejected):
+    code = "empty"
+
+
+class Stock(Replicated, name="stock"):
+    errors = (Empty,)
+    counts = Table(int, key=str)
+    shelves = Table(int, key=tuple[str, int])
+
+    @command
+    def add(self, item: str, count: int = 1, ttl: float | None = None) -> int:
+        self.counts.set(item, self.counts.get(item, 0) + count, ttl=ttl)
+        return self.count(item) if count < 0 else self.counts.get(item, 0)
+
+    @command
+    def fill(self, shelf: str, places: int) -> None:
+        for place in range(places):
+            self.shelves[shelf, place] = place
+
+    @read
+    def count(self, item: str) -> int:
+        if self.counts[item] < 0:
+            raise Empty(f"too few of {item}", subject=item, remedy="order more")
+        return self.counts[item]
+
+    @read
+    def mean(self, shelf: str, places: int) -> float:
+        return sum(self.shelves[shelf, place] for place in range(places)) / places
+
+
+def stock(host):
+    return Stock(host, deadline=PATIENT)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3, Stock) as running:
+        yield running
+
+
+@pytest.fixture(params=["node", "worker"])
+def host(request, cluster):
+    return cluster[1] if request.param == "node" else cluster.worker(1)
+
+
+@pytest.fixture
+def item(request):
+    return request.node.name
+
+
+def test_a_default_read_sees_a_write_at_another_node(cluster):
+    leader = cluster.leader()
+    readers = [stock(cluster[(leader + 1) % 3]), stock(cluster.worker((leader + 2) % 3))]
+    for number in range(1, 101):
+        assert stock(cluster[leader]).add("fresh") == number
+        reader = readers[number % 2]
+        assert (reader.count("fresh") if number % 4 < 2 else reader.counts["fresh"]) == number
+
+
+def test_an_idle_cluster_removes_expired_rows(cluster):
+    with stock(cluster[2]).counts.watch() as changes:
+        stock(cluster[0]).add("milk", ttl=0.05)
+        assert [(each.key, each.is_deleted) for each in (next(changes), next(changes))] == [
+            ("milk", False),
+            ("milk", True),
+        ]
+    assert cluster[2].query("stock", lambda tables, _: tables.scan("expiry")) == []
+
+
+def test_errors_arrive_as_themselves_and_undo_the_command(host, item):
+    with pytest.raises(Empty) as caught:
+        stock(host).add(item, -1)
+    assert (caught.value.subject, caught.value.remedy) == (item, "order more")
+    with pytest.raises(NoSuchKey):
+        stock(host).count(item)
+    with pytest.raises(Rejected, match="ZeroDivisionError") as caught:
+        stock(host).mean(item, 0)
+    assert caught.value.code == "machine-failed"
+
+
+def test_long_reads_and_pages(host, item):
+    stock(host).fill(item, 2_000)
+    assert stock(host).mean(item, 2_000) == 999.5
+    assert list(stock(host).shelves.items((item,))) == [((item, place), place) for place in range(2_000)]
+
+
+def test_hundreds_of_commands_from_asyncio(host, item):
+    async def run():
+        handle = stock(host)
+        async with handle.counts.awatch() as changes:
+            results = await asyncio.gather(*(handle.add.acall(item) for _ in range(300)))
+            seen = [(await anext(changes)).value for _ in results]
+        return sorted(results), seen, await handle.count.acall(item), await handle.counts.aget(item)
+
+    assert asyncio.run(run()) == ([*range(1, 301)], [*range(1, 301)], 300, 300)
+
+
+def test_a_repeated_block_counts_once_however_often_it_reads(cluster, item):
+    request = os.urandom(16)
+    for reads, host in enumerate([cluster.worker(1), cluster.worker(1), cluster.worker(2), cluster[0]]):
+        with once(request):
+            for _ in range(reads):
+                stock(host).counts.get(item)
+            assert (stock(host).add(item), stock(host).add(item)) == (1, 2)
+    assert stock(cluster[0]).count(item) == 2
+
+
+def test_only_a_node_announces(cluster, host):
+    false = (".announce", ANNOUNCEMENT.encode(Announcement("x", {1: {"other": "() -> None"}}, {"x": "x"}, 10**9)))
+    with pytest.raises(Rejected, match="only a node sends"):
+        host.propose("stock", false)
+    with pytest.raises(Rejected, match="only a node sends"):
+        asyncio.run(host.apropose("stock", false))
+    with pytest.raises(Rejected, match="only a node sends"):
+        cluster[0].submit("stock", false, print)
+
+
+def test_a_worker_goes_on_over_a_restart_of_its_node(cluster, item):
+    handle, results, is_restarted = stock(cluster.worker(1)), [], threading.Event()
+
+    def call():
+        while not is_restarted.is_set():
+            results.append(handle.add(item))
+
+    with handle.counts.watch() as changes:
+        caller = threading.Thread(target=call)
+        caller.start()
+        first = next(changes)
+        try:
+            cluster.kill(1)
+            stock(cluster[0]).add("meanwhile")
+            cluster.start(1)
+        finally:
+            is_restarted.set()
+            caller.join()
+        results.append(handle.add(item))
+        seen = [first, *(next(changes) for _ in results)]
+    assert results == [each.value for each in seen if each.key == item] == [*range(1, len(results) + 1)]
+    assert [each.number - first.number for each in seen] == [*range(len(seen))]
+
+
+def test_a_callback_follows_the_leader_until_it_is_closed(cluster, host):
+    def fail(name):
+        failed.put(name)
+        raise ValueError(name)
+
+    names, failed, ended = queue.SimpleQueue(), queue.SimpleQueue(), queue.SimpleQueue()
+    before = cluster.leader()
+    with host.on_leader(lambda name: names.put((name, host.status()["name"]))), host.on_leader(fail):
+        with host.on_leader(ended.put):
+            assert ended.get(timeout=PATIENT) == failed.get(timeout=PATIENT) == f"mx{before}"
+        assert names.get(timeout=PATIENT) == (f"mx{before}", "mx1")
+        after = f"mx{(before + 1) % 3}"
+        cluster[0].transfer(after, deadline=PATIENT)
+        while names.get(timeout=PATIENT)[0] != after:
+            pass
+        while failed.get(timeout=PATIENT) != after:
+            pass
+    assert ended.empty()
+
+
+def test_a_worker_has_no_leader_while_its_node_is_down(cluster):
+    names = [""]
+    with Worker(cluster.worker(2).path) as worker:
+        worker.on_leader(names.append)
+        cluster[2].on_leader(lambda name: None)
+        eventually(lambda: names[-1])
+        cluster.stop(2)
+        eventually(lambda: names[-1] is None)
+        cluster.start(2)
+        eventually(lambda: names[-1] == f"mx{cluster.leader()}")
+    assert "raftcluster-leader" not in [each.name for each in threading.enumerate()]
+
+
+def test_a_restored_backup_has_the_rows_and_takes_new_commands(cluster, item, tmp_path):
+    class Later(Stock, name="stock"):
+        @command
+        def drop(self, item: str) -> bool:
+            return self.counts.delete(item)
+
+    with stock(cluster[0]).counts.watch() as changes:
+        stock(cluster[0]).add(item, 7, ttl=3600)
+        last = next(changes).number
+    cluster[0].backup(tmp_path / "backup")
+    listen = ("127.0.0.1", free_ports(1)[0])
+    raftcluster.restore(
+        tmp_path / "new", tmp_path / "backup", node="new", listen=listen, machines=[Later()], firewall=False
+    )
+    with Node.open(tmp_path / "new", machines=[Later()], nameservers="none") as node:
+        restored = Later(node, deadline=PATIENT)
+        assert dict(restored.counts.items()) == dict(stock(cluster[0]).counts.items())
+        assert restored.counts.expires(item) == stock(cluster[0]).counts.expires(item)
+        assert restored.drop(item)
+        assert next(restored.counts.watch(since=last)) == Change(last + 1, item, None, True)
