@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import smtplib
-import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -86,9 +85,11 @@ def rcpt(smtp: smtplib.SMTP, name: str) -> str:
     return f"{code} {text.decode().split()[0]}"
 
 
-def have_ended(processes: list[psutil.Process]) -> bool:
-    listed = subprocess.run(["ps", "-o", "stat=", *(str(each.pid) for each in processes)], capture_output=True)
-    return all(state.startswith(b"Z") for state in listed.stdout.split())
+def has_ended(process: psutil.Process) -> bool:
+    try:
+        return bool(process.status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def site(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> Iterator[list[M
         first, *others = site = [Mx(hosts, number, tmp_path, system_log, stack) for number in hosts.numbers]
         first.node.init()
         first.serve()
-        first.workers()
+        eventually((first.node.directory / "workers.sock").exists, SECONDS, "the first node runs")
         for mx in others:
             token = first.node.said("invite", mx.node.name, "--address", mx.node.address.partition(":")[0])
             mx.run("join", first.node.address, "--node", mx.node.name, "--listen", mx.node.address, stdin=token)
@@ -140,7 +141,7 @@ def test_exactly_the_limit_is_accepted_while_the_leader_is_killed(site: list[Mx]
         victim.main.kill()
         before = len(accepted)
         resumed.set()
-        eventually(lambda: have_ended(orphans), what="the workers have followed their parent")
+        eventually(lambda: all(map(has_ended, orphans)), what="the workers have followed their parent")
         assert rcpt(victim.message(), "incoming") == ACCEPTED
         assert rcpt(victim.message("ben"), "outgoing") == NOT_COUNTED
         eventually(lambda: len(accepted) > before + 2, SECONDS, "the other hosts go on")
