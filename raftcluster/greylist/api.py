@@ -33,6 +33,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.feature_gate import OPEN, FeatureGate
 from raftcluster.greylist import provider_ranges
 from raftcluster.greylist.allowed_clients import AllowedClients
+from raftcluster.greylist.client_names import load_suffixes
 from raftcluster.greylist.correspondents import Correspondents
 from raftcluster.greylist.decider import Decider, OnVerdict
 from raftcluster.greylist.dns_checks import (
@@ -55,6 +56,7 @@ from raftcluster.greylist.exemptions import (
 )
 from raftcluster.greylist.explanation import explain
 from raftcluster.greylist.lists.api import GreylistLists
+from raftcluster.greylist.lists.expressions import load_re2
 from raftcluster.greylist.lists.index import ALLOWED, LISTED, SILENT
 from raftcluster.greylist.local_decisions import LocalDecisions
 from raftcluster.greylist.local_records import Own, Rows
@@ -141,6 +143,13 @@ class Greylist:
         self._dns = None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt)
         self._answers: Answers | None = None
         """For the event loop that has called `acheck` last."""
+
+    def preload(self) -> None:
+        """Load now what the first checks would load: SPF, RE2 and the Public Suffix List. `Service` does so for its policy server."""
+        load_suffixes()
+        load_re2()
+        if self._dns is not None:
+            self._dns.lookups.load_spf()
 
     def check(
         self,

@@ -12,9 +12,10 @@ from __future__ import annotations
 import re
 from functools import cache, lru_cache
 from ipaddress import IPv6Address, ip_address
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from publicsuffixlist import PublicSuffixList
+if TYPE_CHECKING:
+    from publicsuffixlist import PublicSuffixList
 
 _NAMES_KEPT: Final = 16_384
 _NAME: Final = re.compile(r"(?=.{,253}$)(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*")
@@ -73,6 +74,11 @@ def pool_of(name: str | None, client: str) -> str:
     return "" if is_dial_up(name, client) else _split(name)[1]
 
 
+def load_suffixes() -> None:
+    """Read the Public Suffix List now, not at the first name."""
+    _suffixes()
+
+
 def _split(name: str | None) -> tuple[str, str]:
     """The labels before the registered domain, and that domain."""
     name = (name or "").lower().rstrip(".")
@@ -106,4 +112,6 @@ def _is_below_private_suffix(name: str) -> bool:
 
 @cache
 def _suffixes(*, only_icann: bool = False) -> PublicSuffixList:
+    from publicsuffixlist import PublicSuffixList
+
     return PublicSuffixList(only_icann=only_icann)

@@ -60,11 +60,14 @@ def _policy_connections() -> int:
 
 
 class Service:
-    """A context manager: it starts all parts on entry and stops them on exit.
+    """A node with its policy server, control socket and worker socket. It starts them on entry of `with`, and stops them on exit.
 
-    Entry waits up to `READY_SECONDS` for a quorum; without one the policy server answers as `on_unavailable` says. `status` works from the
+    Entry waits up to 10 s for a quorum; without one the policy server answers as `on_unavailable` says. `status` works from the
     beginning. Raises what `Node.open` raises, `AddressInUse` and `MissingPrivilege`. With `notify` systemd is told when all parts listen.
     """
+
+    node: Node
+    """The running node, from entry on."""
 
     def __init__(
         self,
@@ -131,6 +134,7 @@ class Service:
                 serving.start()
                 starting.callback(serving.close)
             if self._listen is not None and not node.is_arbiter:
+                node.greylist.preload()
                 self._wait_ready()
                 server = PolicyServer(
                     node.greylist, self._listen, deadline=self._deadline, connections=_policy_connections()

@@ -28,11 +28,10 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.aio import twin
-from raftcluster.apis.quarantine.delivery import Deliver
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.host import Consistency, Host
@@ -58,6 +57,9 @@ from raftcluster.machines.quarantine.machine import (
     read_releases,
     read_usage,
 )
+
+if TYPE_CHECKING:  # It loads smtplib and the package email.
+    from raftcluster.apis.quarantine.delivery import Deliver
 
 log = logging.getLogger("raftcluster.quarantine")
 

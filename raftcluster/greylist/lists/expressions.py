@@ -68,6 +68,11 @@ class ExpressionSet:
         return None
 
 
+def load_re2() -> None:
+    """Import RE2 now, not at the first expression."""
+    _options()
+
+
 def _options() -> Any:
     import re2
 

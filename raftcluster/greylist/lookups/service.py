@@ -42,6 +42,10 @@ class Lookups:
         self._zones_tested: tuple[Sequence[str], float] = ((), 0.0)
         """The zones of the last test, and the time of the next."""
 
+    def load_spf(self) -> None:
+        """Import the library for SPF now, not at the first look-up."""
+        from raftcluster.greylist.lookups import spf  # noqa: F401
+
     def ask(self, question: DnsQuestion, deadline: float, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
         """Call `on_facts` exactly once, within `deadline` seconds. If answers were missing then, `on_late` gets them afterwards."""
         places = self._places if on_late is None else self._places_after_deferral

@@ -23,9 +23,8 @@ import sys
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
-from importlib.metadata import Distribution, PackageNotFoundError, distribution, distributions
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote, urlsplit
 
 from raftcluster import limits, native
@@ -34,6 +33,9 @@ from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
 from raftcluster.native.sources import checksum
 from raftcluster.storage.directory import open_file
+
+if TYPE_CHECKING:
+    from importlib.metadata import Distribution
 
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
@@ -165,6 +167,12 @@ def running() -> str:
 
 def build(folder: Path) -> Artefact:
     """Build an artefact in `folder`, which must be empty or missing. Waits for pip. Raises `Refusal`."""
+    from importlib.metadata import (
+        PackageNotFoundError,
+        distribution,
+        distributions,
+    )  # Slow, and a node does not need it.
+
     if folder.exists() and any(folder.iterdir()):
         raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that is not there yet")
     try:
