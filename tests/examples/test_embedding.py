@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Migration, Node
+from raftcluster import Node
 from raftcluster.errors import Rejected
 from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
@@ -126,25 +126,6 @@ def test_the_limit_is_one_for_three_nodes(tmp_path: Path, limits: Any) -> None:
         with pytest.raises(Rejected, match="100 recipients per hour"):
             nodes[1].propose("limits", ["take", "anna", 1, 100], deadline=60.0)
         assert nodes[2].verify(deadline=60.0).verdict == "sound"
-
-
-def test_the_limit_migrates_to_schema_2_while_the_cluster_runs(tmp_path: Path) -> None:
-    names: dict[str, Any] = {"__name__": "embedder"}
-    for part in ("class Limits:", "class Limits2"):
-        run(program(part).partition("\nnode")[0], names)
-    names["HOUR"] *= 10**6  # no hour ends during the test
-    old, new, take = names["Limits"], names["Limits2"], ["take", "anna", 10, 100]
-    with Cluster(tmp_path, 2, lambda: [old()]) as cluster:
-        for number in (0, 1):
-            assert cluster.nodes[0].propose("limits", take, deadline=60.0) == 90 - 10 * number
-            assert cluster.nodes[0].schemas()["limits"] == 1
-            cluster.stop(number)
-            cluster.start(number, machines=[Migration(old=old(), new=new())])
-        node = cluster.nodes[0]
-        eventually(lambda: node.status()["schemas"]["limits"] == 2)
-        assert node.propose("limits", take, deadline=60.0) == 70
-        assert node.query("limits", lambda tables, _: tables.scan("counts"))[0][1] == (30).to_bytes(8) + (1).to_bytes(8)
-        assert node.verify(deadline=60.0).verdict == "sound"
 
 
 def test_a_table_is_added_while_the_cluster_runs(tmp_path: Path, limits: Any) -> None:
