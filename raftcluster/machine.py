@@ -38,7 +38,8 @@ class ReadTables(Protocol):
 class Tables(ReadTables, Protocol):
     """One machine's tables, for reading and writing. Valid only during the `apply` or `tick` that they are passed to."""
 
-    def put(self, table: str, key: bytes, value: bytes) -> None: ...
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        """Write the row. A key has 1 to 511 bytes."""
 
     def delete(self, table: str, key: bytes) -> None:
         """Remove `key` if it is there."""

@@ -144,6 +144,7 @@ _engine = _load("syncobj")
 _engine.logger = logging.getLogger("raftcluster.consensus.pysyncobj")
 
 ENGINE_VERSION: str = _engine.VERSION
+"""The version of pysyncobj that is in use."""
 _PackageNode: Any = _engine.Node
 _SyncObj: Any = _engine.SyncObj
 _LEADER, _CANDIDATE = _engine._RAFT_STATE.LEADER, _engine._RAFT_STATE.CANDIDATE

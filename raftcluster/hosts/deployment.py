@@ -76,6 +76,7 @@ class Pushed:
         return (self.report.error if self.report is not None else None) or failed(self.works)
 
     def rows(self) -> list[dict[str, Any]]:
+        """The outcome of each host, as plain values."""
         members = {each["name"]: each for each in self.members}
         return [
             {
@@ -92,6 +93,7 @@ class Pushed:
         ]
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         return {
             "artefact": None if self.artefact is None else self.artefact.hash,
             "version": None if self.artefact is None else self.artefact.version,

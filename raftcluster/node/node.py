@@ -422,7 +422,8 @@ class Node:
         """Open the node in `path` (made by `init` or `join`) and return when it can answer.
 
         `product` is "name/version" of what embeds it; nodes of another name do not form one cluster. `machines` are state
-        machines of the embedder, all that the directory was run with before; `features` those that this version of it supports (see `membership.features`). With `ready_seconds=0` it returns at once, also without a quorum.
+        machines of the embedder, all that the directory was run with before; `features` those that this version of it supports. All
+        `settings` are in `NodeSettings`. With `ready_seconds=0` it returns at once, also without a quorum.
 
         A node that has just joined also waits until it votes; if that takes long, it logs a warning and returns as a learner.
 
@@ -523,6 +524,7 @@ class Node:
 
     @property
     def cluster_id(self) -> str:
+        """The id that `init` has returned."""
         return str(self.facts["cluster_id"])
 
     @property
@@ -902,7 +904,7 @@ class Node:
     def destroy(
         self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
     ) -> str:
-        """Dismantle the cluster named `confirm`; see `Ending.destroy`, and `teardown` for the plan and how far it is."""
+        """Dismantle the cluster named `confirm`, as `raftcluster destroy` does. `teardown` has the plan and how far it is."""
         return self.teardown.destroy(
             confirm, every_node=every_node, keep_software=keep_software, reason=reason, author=author
         )

@@ -44,7 +44,10 @@ _CHECK: Final = Call(CHECK)
 
 
 class Worker(NodeApi):
-    """Connects with the first call, and again in a fork. Leases, streams and functions of `config.apply` stay with the parent."""
+    """A node's API in another process of its host: `greylist`, `config`, `lease`, `notifications`, `quarantine`, and handles of objects.
+
+    It connects with the first call, and again in a fork. Leases, streams and functions of `config.apply` stay with the parent.
+    """
 
     greylist: WorkerGreylist
     config: WorkerConfig

@@ -10,7 +10,7 @@ from operator import attrgetter
 import click
 import pytest
 
-from docs.generators import cli_page, exit_codes_page, logs_page, settings_page
+from docs.generators import cli_page, exit_codes_page, logs_page, python_page, settings_page
 from raftcluster import errors
 from raftcluster.errors import RaftclusterError
 from raftcluster.machines.greylist.settings import NAMES
@@ -55,6 +55,17 @@ def test_the_mail_log_is_documented_as_it_is() -> None:
     for kind in (MailLogEntry, MailLogSettings):
         meanings = settings_page.meanings(kind)
         assert list(meanings) == list(inspect.get_annotations(kind)) and all(meanings.values())
+
+
+def test_the_python_names_are_documented_as_they_are() -> None:
+    assert python_page.PAGE.read_text() == python_page.page(), "run: python -m docs.generators.python_page --write"
+    assert list(python_page.undocumented()) == []
+
+
+@pytest.mark.parametrize("package", ["", "objects.", "testing.", "backup."])
+def test_every_exported_name_is_in_the_python_reference(package: str) -> None:
+    exported = importlib.import_module(f"raftcluster.{package}".rstrip(".")).__all__
+    assert {package + name for name in exported} - {"backup", *python_page.names()} == set()
 
 
 def test_every_greylist_setting_says_what_it_is() -> None:

@@ -266,6 +266,7 @@ class GreylistLists:
         return contents.lookup.rule(query, opted_in_only)
 
     def revision(self, *, consistency: Consistency = "local") -> int:
+        """The number that rises with each change of the lists."""
         return self._host.query(NAME, lambda tables, _: machine.read_revision(tables), consistency=consistency)
 
     def rule(

@@ -82,6 +82,7 @@ class Candidate:
         return not self.here and self.state is not State.PAST
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         return asdict(self)
 
 
@@ -107,6 +108,7 @@ class Survey:
         return tuple(each for each in self.candidates if each.wanted)
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         return {
             "candidates": [each.as_dict() for each in self.candidates],
             "remarks": {name: list(remarks) for name, remarks in self.remarks.items()},

@@ -44,6 +44,7 @@ class CheckedHost:
         return self.facts.node if self.facts is not None else None
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         return self.candidate.as_dict() | {
             "realm": self.realm,
             "clock_off": self.clock_off,
@@ -78,6 +79,7 @@ class Checked:
         return ChecksFailed(f"not fit to become nodes: {names}", subject=names, remedy="mend what is named for each")
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         return {
             "error": None if self.error is None else self.error.as_dict(),
             "hosts": [each.as_dict() for each in self.hosts],

@@ -110,6 +110,7 @@ class Report:
         )
 
     def as_dict(self) -> dict[str, Any]:
+        """For JSON."""
         error = self.error
         return {"rows": [asdict(each) for each in self.rows], "error": None if error is None else error.as_dict()}
 
