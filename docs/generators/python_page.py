@@ -6,6 +6,7 @@ import ast
 import re
 import sys
 from collections.abc import Iterator
+from functools import cache
 
 from docs.generators.python_source import Definition, find
 from tests.support.checkout import ROOT
@@ -96,6 +97,7 @@ def names() -> list[str]:
     return " ".join(GROUPS.values()).split()
 
 
+@cache
 def definition(name: str) -> Definition:
     module, _, last = f"raftcluster.{PARTS.get(name, re.sub('^backup', 'lifecycle.backup', name))}".rpartition(".")
     found = find(module, last)

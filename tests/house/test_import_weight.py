@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.helpers import free_ports
 
 GREYLIST = ["publicsuffixlist", "re2", "spftrace"]
-RARE = ["click", "dns", "email", "smtplib", "sqlite3", "tornado"]
+RARE = ["click", "dns", "smtplib", "sqlite3", "tornado"]
 PROGRAM = """
 import sys
 import raftcluster

@@ -28,7 +28,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.aio import twin
@@ -58,8 +58,11 @@ from raftcluster.machines.quarantine.machine import (
     read_usage,
 )
 
-if TYPE_CHECKING:  # It loads smtplib and the package email.
-    from raftcluster.apis.quarantine.delivery import Deliver
+Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
+"""(envelope, recipient, message, seconds left) -> the server's answer. Called once per claim, on the caller's thread.
+
+Raises `DeliveryFailed` when the message was certainly not accepted, `OutcomeUnknown` when it may have been. It must not complete the
+transaction once no seconds are left: another node may be delivering the message then."""
 
 log = logging.getLogger("raftcluster.quarantine")
 

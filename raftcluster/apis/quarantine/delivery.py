@@ -19,15 +19,10 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster import limits
+from raftcluster.apis.quarantine.api import Deliver as Deliver
 from raftcluster.errors import OutcomeUnknown
 from raftcluster.machines.quarantine.envelope import Envelope, Recipient
 from raftcluster.machines.quarantine.machine import DeliveryFailed
-
-Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
-"""(envelope, recipient, message, seconds left) -> the server's answer. Called once per claim, on the caller's thread.
-
-Raises `DeliveryFailed` when the message was certainly not accepted, `OutcomeUnknown` when it may have been. It must not complete the
-transaction once no seconds are left: another node may be delivering the message then."""
 
 _BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _DOT: Final = re.compile(rb"(?m)^\.")
@@ -44,7 +39,7 @@ class SmtpDelivery:
         self._connect = connect
 
     def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
-        """See `Deliver`."""
+        """Deliver the message and return the server's answer: see `Deliver`."""
         if found := _BARE.search(message):
             raise DeliveryFailed(
                 f"the message has a line that does not end in CRLF, at byte {found.start()}",
