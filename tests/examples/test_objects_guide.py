@@ -119,7 +119,7 @@ def test_the_snippets_run_from_top_to_bottom(
                 run(source)
         assert names["Users"](node)["anna"] == names["User"]("Anna", 100)
         assert "192.0.2.7" in names["Blocked"](node) and names["Visits"](node).get("/") == 1
-        assert names["delivery"].item == "scan" and names["jobs"].get() is None
+        assert names["delivery"].item == "scan" and names["jobs"].get(wait=0) is None
         assert names["left"] == 90 and names["Limits"](node).sent["ben"] == 10
         assert asyncio.run(names["handle"]("dora")) == 1
         assert capsys.readouterr().out == "carla 1 False\n"
