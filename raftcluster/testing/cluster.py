@@ -75,6 +75,7 @@ class Cluster:
             raise invalid("size", size, f"begin with the number of nodes, 1 to {limits.VOTERS}: Cluster(3, Limits)")
         self._machines: list[Sequence[Machine]] = [(*state_machines, *settings.pop("machines", ()))] * size
         self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
+        self._own_settings: dict[int, dict[str, Any]] = {}
         self._nodes: dict[int, ClusterNode] = {}
         self._numbers: dict[str, int] = {}
         """By the node's id."""
@@ -137,15 +138,15 @@ class Cluster:
         self._end(number, ClusterNode.kill)
         self._wait_for_majority()
 
-    def start(self, number: int, *state_machines: Machine) -> Node:
-        """Start a node that was stopped or killed; with `state_machines`, it runs these from now on.
+    def start(self, number: int, *state_machines: Machine, **settings: Any) -> Node:
+        """Start a node that was stopped or killed; `state_machines` and keywords of `Node.open` replace its own from now on.
 
-        Raises what `Node.open` raises; then the node stays stopped, and keeps its former machines.
+        Raises what `Node.open` raises; then the node stays stopped, and keeps its former program.
         """
         if self._known(number) in self._nodes:
             raise Rejected(f"node {number} is running", subject=f"mx{number}", remedy=f"call stop({number}) first")
-        machines = state_machines or self._machines[number]
-        node = self._open(number, machines=_instances(machines))
+        machines = (*state_machines, *settings.pop("machines", ())) or self._machines[number]
+        node = self._open(number, machines=_instances(machines), **settings)
         try:
             self._wait_for_majority()
             if node.failure is not None:
@@ -154,6 +155,7 @@ class Cluster:
             self._end(number, ClusterNode.close)
             raise
         self._machines[number] = machines
+        self._own_settings.setdefault(number, {}).update(settings)
         return node
 
     def partition(self, *groups: Collection[int]) -> None:
@@ -290,7 +292,12 @@ class Cluster:
         return self._sides[self._numbers.get(peer, number)] == self._sides[number]
 
     def _open(self, number: int, **settings: Any) -> ClusterNode:
-        settings = {"machines": self._program(number), **self._settings, **settings}
+        settings = {
+            "machines": self._program(number),
+            **self._settings,
+            **self._own_settings.get(number, {}),
+            **settings,
+        }
         node = self._nodes[number] = ClusterNode(self.path(number), self._environment(number), **settings)
         self._numbers[node.id] = number
         for other in self._healthy().values():
@@ -321,12 +328,14 @@ class Cluster:
         return number
 
     def _running(self, number: int) -> ClusterNode:
-        if self._known(number) not in self._nodes:
-            raise Rejected(f"node {number} is not running", subject=f"mx{number}", remedy=f"call start({number})")
+        if number not in self._nodes:
+            text = f"node {self._known(number)} is not running"
+            raise Rejected(text, subject=f"mx{number}", remedy=f"call start({number})")
         return self._nodes[number]
 
     def _healthy(self) -> dict[int, ClusterNode]:
-        return {number: node for number, node in self._nodes.items() if not node.closed and node.failure is None}
+        nodes = self._nodes.copy()  # Nodes may be opened by several threads.
+        return {number: node for number, node in nodes.items() if not node.closed and node.failure is None}
 
     # ---- waiting
 

@@ -34,13 +34,8 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 LAST = 2**62 - 1
 MIB = 1024 * 1024
 
-
-class Patient(Cluster):
-    """Time-outs so long that load on the machine deposes no leader: only the hostile member can."""
-
-    def start(self, number: int, **settings: Any) -> Node:
-        timing = Timing(election_min=4.0, election_max=6.0, check_quorum=6.0)
-        return super().start(number, timing=timing, **settings)
+PATIENT = Timing(election_min=4.0, election_max=6.0, check_quorum=6.0)
+"""Time-outs so long that load on the machine deposes no leader: only the hostile member can."""
 
 
 class Siege:
@@ -112,7 +107,7 @@ class Siege:
 @pytest.fixture(scope="module")
 def siege(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Siege]:
     folder = tmp_path_factory.mktemp("siege")
-    with pytest.MonkeyPatch.context() as patch, Patient(folder, 3) as cluster:
+    with pytest.MonkeyPatch.context() as patch, Cluster(folder, 3, timing=PATIENT) as cluster:
         patch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
         yield Siege(folder, cluster)
 

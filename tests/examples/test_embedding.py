@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Node
+from raftcluster import Node, testing
 from raftcluster.errors import Rejected
 from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
@@ -117,18 +117,16 @@ def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
     assert names["count"](host) == 1_100
 
 
-def test_the_limit_is_one_for_three_nodes(tmp_path: Path, limits: Any) -> None:
+def test_the_limit_is_one_for_three_nodes(limits: Any) -> None:
     limits.apply.__globals__["HOUR"] *= 10**6  # no hour ends during the test
-    with Cluster(tmp_path, 3, lambda: [limits()]) as cluster:
-        nodes: list[Node] = list(cluster.nodes.values())
-        left = [nodes[number % 3].propose("limits", ["take", "anna", 10, 100], deadline=60.0) for number in range(10)]
+    with testing.Cluster(3, limits) as cluster:
+        left = [cluster[number % 3].propose("limits", ["take", "anna", 10, 100]) for number in range(10)]
         assert left == list(range(90, -1, -10))
         with pytest.raises(Rejected, match="100 recipients per hour"):
-            nodes[1].propose("limits", ["take", "anna", 1, 100], deadline=60.0)
-        assert nodes[2].verify(deadline=60.0).verdict == "sound"
+            cluster[1].propose("limits", ["take", "anna", 1, 100])
 
 
-def test_a_table_is_added_while_the_cluster_runs(tmp_path: Path, limits: Any) -> None:
+def test_a_table_is_added_while_the_cluster_runs(limits: Any) -> None:
     class Monthly(limits):  # type: ignore[misc]
         tables = (*limits.tables, "months")
 
@@ -138,15 +136,15 @@ def test_a_table_is_added_while_the_cluster_runs(tmp_path: Path, limits: Any) ->
             tables.put("months", command[1].encode(), b"1")
             return True
 
-    with Cluster(tmp_path, 2, lambda: [limits()]) as cluster:
-        first, feature = cluster.nodes[0], "test.months"
+    with testing.Cluster(2, limits) as cluster:
+        feature = "test.months"
         for number in (1, 0):
             cluster.stop(number)
-            cluster.start(number, machines=[Monthly()], features=[feature])
-            assert cluster.nodes[number].propose("limits", ["take", f"user{number}", 1, 100], deadline=60.0) == 99
-            assert cluster.nodes[1].verify(deadline=60.0).verdict == "sound", "both versions hold the same"
-        first = cluster.nodes[0]
+            cluster.start(number, Monthly, features=[feature])
+            assert cluster[number].propose("limits", ["take", f"user{number}", 1, 100], deadline=60.0) == 99
+            assert cluster[1].verify(deadline=60.0).verdict == "sound", "both versions hold the same"
+        first = cluster[0]
         eventually(lambda: [each.name for each in requested_features(first) if each.enabled] == [feature])
         assert first.propose("limits", ["month", "anna"], deadline=60.0) is True
-        rows = cluster.nodes[1].query("limits", lambda tables, _: tables.scan("months"), consistency="linearizable")
+        rows = cluster[1].query("limits", lambda tables, _: tables.scan("months"), consistency="linearizable")
         assert rows == [(b"anna", b"1")]

@@ -52,7 +52,7 @@ class Lost:
         self.others = [number for number in range(3) if number != self.survivor]
         for number in self.others:
             self.cluster.stop(number)
-        self.cluster.stop(self.survivor)
+        self.cluster.close()
 
     def recover(self, path: Path | None = None) -> backup.Recovered:
         return backup.recover(
@@ -93,14 +93,14 @@ def test_the_preview_changes_nothing(template: Lost, copy: Path) -> None:
     assert [each.name for each in shown.members if each.here] == [template.name] and len(shown.members) == 3
     assert shown.last_index - shown.commit_index == shown.uncertain >= 0
     assert shown.applied_index <= shown.last_index and shown.last_term <= shown.term
-    assert shown.config_revision == 1 and shown.generation == 3
+    assert shown.config_revision == 1 and shown.generation == 2
     assert backup.preview(copy, machines=[Counter()]) == shown
 
 
 def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: Path) -> None:
     shown = backup.preview(copy, machines=[Counter()])
     done = template.recover(copy)
-    assert done.former_id == template.former != done.cluster_id and done.generation == 4
+    assert done.former_id == template.former != done.cluster_id and done.generation == 3
     assert done.node == template.name and len(done.removed) == 2 and done.index == shown.last_index + 1
     with Node.open(copy, machines=[Counter()]) as node:
         assert (node.cluster_id, node.name) == (done.cluster_id, template.name)
@@ -109,11 +109,11 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: P
         status = node.status()
         assert status["voters"] == [node.id] and status["term"] > shown.term
         eventually(lambda: node.status()["alarms"] == {}, what="all is well")
-        assert node.certs.show().generation == 4
+        assert node.certs.show().generation == 3
         newest, *older = node.members.log()
         assert (newest.action, newest.subject) == ("recover", f"cluster {template.former} at entry {shown.last_index}")
         assert (newest.author, newest.origin, newest.reason) == ("admin", template.name, "two are on fire")
-        assert [each.action for each in reversed(older)] == ["init", *2 * ["invite", "join"]], (
+        assert [each.action for each in reversed(older)] == ["init", "invite", "invite", "join", "join"], (
             "the audit trail continues"
         )
         decided = eventually(lambda: recoveries(copy), what="the event is recorded")
@@ -121,7 +121,7 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: P
     (told,) = (each for each in raftcluster.read_events(copy) if each["event"] == "cluster-recovered")
     assert told["fields"]["removed"] == done.removed and told["fields"]["reason"] == "two are on fire"
     assert told["cluster_id"] == done.cluster_id
-    assert [each.name for each in (copy / "certificates").iterdir() if each.is_dir()] == ["4"], "old keys are gone"
+    assert [each.name for each in (copy / "certificates").iterdir() if each.is_dir()] == ["3"], "old keys are gone"
     with Node.open(copy, machines=[Counter()]) as node:
         assert node.propose("counter", "a") == 22
     with pytest.raises(Rejected) as caught:

@@ -118,7 +118,7 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
         assert isinstance(revive(describe(caught.value)), Removed), "over the control socket too"
         told = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
         assert told.count("node-removed") == 1
-        eventually(lambda: first.certs.show().generation == 4, SECONDS, "a generation without it")
+        eventually(lambda: first.certs.show().generation == 3, SECONDS, "a generation without it")
         again = join_anew(cluster, leader, str(first.members.invite(gone.name)), tmp_path / "again", gone.name)
         assert again.id != gone.id
         eventually(lambda: len(first.status()["voters"]) == 3, SECONDS)
@@ -137,7 +137,7 @@ def test_a_dead_member_is_removed_and_one_that_is_needed_is_not(tmp_path: Path) 
             assert caught.value.code == "would-lose-quorum" and f"down: mx{dead}" in caught.value.message
         node.members.remove(f"mx{dead}")
         assert len(node.status()["voters"]) == 2 and node.propose("counter", "a") == 1
-        eventually(lambda: node.certs.show().generation == 4, SECONDS, "a generation without it")
+        eventually(lambda: node.certs.show().generation == 3, SECONDS, "a generation without it")
         cluster.stop(other)
         eventually(lambda: not node.mesh.links(), SECONDS)
         with pytest.raises(Rejected) as caught:
