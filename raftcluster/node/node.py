@@ -72,7 +72,6 @@ from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.arbiter import ARBITER, Arbiter, arbiter_hello, arbiters
 from raftcluster.node.audit_log import Audited, read_audit
 from raftcluster.node.auditor import Auditor
-from raftcluster.node.environment import Environment
 from raftcluster.node.exclusions import Exclusions
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
 from raftcluster.node.lab import LabSetting
@@ -81,6 +80,7 @@ from raftcluster.node.overview import Overview
 from raftcluster.node.report_process import make_report
 from raftcluster.node.scoped_tables import run_scoped
 from raftcluster.node.status import match_indexes, member_row, node_status
+from raftcluster.node.surroundings import Surroundings
 from raftcluster.node.voters import EngineVoters
 from raftcluster.objects.keeper import Objects
 from raftcluster.records.events.log import EventLog
@@ -154,7 +154,7 @@ class Node:
     certs: Certs
     backups: ScheduledBackups
     mesh: Mesh
-    _environment = Environment()
+    _surroundings = Surroundings()
 
     def __init__(
         self,
@@ -190,7 +190,7 @@ class Node:
             # The data directory is locked: one process has it. It says who this node is.
             self.directory = directory = self._own(DataDirectory.open(path))
             self.facts = facts = startup.prepare(directory, product, arbiter)
-            if self._environment.sign is None:
+            if self._surroundings.sign is None:
                 self._alarms |= startup.interpreter_alarms()
 
             # The event log comes before the storage, whose troubles are events.
@@ -214,7 +214,7 @@ class Node:
             hello |= {"messages": list(messages.ADDED), **arbiter_hello(facts)}
             listen = (facts["listen"][0], facts["listen"][1])
             identity, roots = keystore.identity(trust.presented), keystore.roots(trust.trusted)
-            self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello, can_reach=self._environment.can_reach))
+            self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello, can_reach=self._surroundings.can_reach))
 
             # The tick thread is every part's way to the replica, which it drives from `start` on.
             self._runtime = host = Runtime(mesh, self.id, self.name)
@@ -234,7 +234,7 @@ class Node:
                     random=Random(),
                     flush=mesh.flush,
                     is_receiving=mesh.is_receiving,
-                    advanced_ms=self._environment.advanced_ms,
+                    advanced_ms=self._surroundings.advanced_ms,
                 ),
                 timing=timing,
                 bounds=bounds,
@@ -313,7 +313,7 @@ class Node:
                 on_renamed=lambda name: directory.update_node(name=name),
                 hello=hello,
                 features=understood,
-                sign=self._environment.sign,
+                sign=self._surroundings.sign,
             )
             self._firewall = firewall_reconciler(
                 host, mesh, directory, facts, keystore, self._recorder, nft, self._reconciler.address

@@ -24,14 +24,14 @@ from raftcluster.lifecycle.bootstrap import join
 from raftcluster.machine import StateMachine
 from raftcluster.membership import creation
 from raftcluster.migration import Migration
-from raftcluster.node.environment import Environment
 from raftcluster.node.node import Node, NodeSettings
+from raftcluster.node.surroundings import Surroundings
 from raftcluster.objects import Replicated
 from raftcluster.records.events.system_log import SystemLog
 from raftcluster.server.call_server import WorkerServer
 from raftcluster.server.worker import Worker
 from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
-from raftcluster.testing.node import ClusterNode, sign_in_process
+from raftcluster.testing.node import ControlledNode, sign_in_process
 from raftcluster.transport import sockets
 
 T = TypeVar("T")
@@ -76,7 +76,7 @@ class Cluster:
         self._machines: list[Sequence[Machine]] = [(*state_machines, *settings.pop("machines", ()))] * size
         self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
         self._own_settings: dict[int, dict[str, Any]] = {}
-        self._nodes: dict[int, ClusterNode] = {}
+        self._nodes: dict[int, ControlledNode] = {}
         self._numbers: dict[str, int] = {}
         """By the node's id."""
         self._sides: Counter[int] = Counter()
@@ -130,12 +130,12 @@ class Cluster:
 
     def stop(self, number: int) -> None:
         """Close a node in good order."""
-        self._end(number, ClusterNode.close)
+        self._end(number, ControlledNode.close)
         self._wait_for_majority()
 
     def kill(self, number: int) -> None:
         """End a node as if its process were killed: it hands nothing over and writes no last checkpoint."""
-        self._end(number, ClusterNode.kill)
+        self._end(number, ControlledNode.kill)
         self._wait_for_majority()
 
     def start(self, number: int, *state_machines: Machine, **settings: Any) -> Node:
@@ -152,7 +152,7 @@ class Cluster:
             if node.failure is not None:
                 raise node.failure
         except BaseException:
-            self._end(number, ClusterNode.close)
+            self._end(number, ControlledNode.close)
             raise
         self._machines[number] = machines
         self._own_settings.setdefault(number, {}).update(settings)
@@ -200,7 +200,7 @@ class Cluster:
         if not self._temporary.exists():  # It was closed.
             return
         for number in self._nodes.keys() - self._healthy().keys():
-            self._end(number, ClusterNode.close)
+            self._end(number, ControlledNode.close)
         self.heal()
         excluded = []
         for number in range(len(self)):
@@ -240,7 +240,7 @@ class Cluster:
     def _close_nodes(self) -> None:
         with ExitStack() as ending:
             for number in self._nodes:
-                ending.callback(self._end, number, ClusterNode.close)
+                ending.callback(self._end, number, ControlledNode.close)
 
     # ---- forming
 
@@ -262,7 +262,7 @@ class Cluster:
 
     def _found(self, *, lab: bool = False) -> None:
         address, product = (LOOPBACK, self._ports[0]), self._settings["product"]
-        sign = self._environment(0).sign
+        sign = self._surroundings(0).sign
         creation.init(self.path(0), "mx0", address, address, product, cluster="test", lab=lab, realm=REALM, sign=sign)
 
     def _join(self, number: int, token: str) -> None:
@@ -285,20 +285,20 @@ class Cluster:
     def _program(self, number: int) -> Sequence[StateMachine | Migration]:
         return _instances(self._machines[number])
 
-    def _environment(self, number: int) -> Environment:
-        return Environment(lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process)
+    def _surroundings(self, number: int) -> Surroundings:
+        return Surroundings(lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process)
 
     def _can_reach(self, number: int, peer: str) -> bool:
         return self._sides[self._numbers.get(peer, number)] == self._sides[number]
 
-    def _open(self, number: int, **settings: Any) -> ClusterNode:
+    def _open(self, number: int, **settings: Any) -> ControlledNode:
         settings = {
             "machines": self._program(number),
             **self._settings,
             **self._own_settings.get(number, {}),
             **settings,
         }
-        node = self._nodes[number] = ClusterNode(self.path(number), self._environment(number), **settings)
+        node = self._nodes[number] = ControlledNode(self.path(number), self._surroundings(number), **settings)
         self._numbers[node.id] = number
         for other in self._healthy().values():
             other.mesh.recheck()  # The others dial at once.
@@ -306,7 +306,7 @@ class Cluster:
             self._serve_workers(number)
         return node
 
-    def _end(self, number: int, how: Callable[[ClusterNode], None]) -> None:
+    def _end(self, number: int, how: Callable[[ControlledNode], None]) -> None:
         node = self._running(number)
         del self._nodes[number]
         with ExitStack() as ending:
@@ -327,13 +327,13 @@ class Cluster:
             raise invalid("node", number, f"give a number from 0 to {len(self) - 1}")
         return number
 
-    def _running(self, number: int) -> ClusterNode:
+    def _running(self, number: int) -> ControlledNode:
         if number not in self._nodes:
             text = f"node {self._known(number)} is not running"
             raise Rejected(text, subject=f"mx{number}", remedy=f"call start({number})")
         return self._nodes[number]
 
-    def _healthy(self) -> dict[int, ClusterNode]:
+    def _healthy(self) -> dict[int, ControlledNode]:
         nodes = self._nodes.copy()  # Nodes may be opened by several threads.
         return {number: node for number, node in nodes.items() if not node.closed and node.failure is None}
 
@@ -389,7 +389,7 @@ class Cluster:
             return None  # A node has just stopped for good, and counts no more.
         return (None,)
 
-    def _is_majority(self, nodes: Sequence[ClusterNode]) -> bool:
+    def _is_majority(self, nodes: Sequence[ControlledNode]) -> bool:
         """By the voters of the longest log, since a test may have removed a member."""
         if not nodes:
             return False
@@ -401,7 +401,7 @@ def _instances(machines: Iterable[Machine]) -> list[StateMachine | Migration]:
     return [each() if callable(each) else each for each in machines]
 
 
-def _common_leader(nodes: Sequence[ClusterNode]) -> str | None:
+def _common_leader(nodes: Sequence[ControlledNode]) -> str | None:
     """The one of these nodes that all of them follow, once they are linked with each other."""
     ids, positions = {each.id for each in nodes}, [each.position() for each in nodes]
     leader = positions[0].leader
@@ -410,7 +410,7 @@ def _common_leader(nodes: Sequence[ClusterNode]) -> str | None:
     )
 
 
-def _ready_leader(nodes: Sequence[ClusterNode]) -> str | None:
+def _ready_leader(nodes: Sequence[ControlledNode]) -> str | None:
     """The common leader, once the cluster knows each node's program, and each node has applied all that is committed."""
     if _common_leader(nodes) is None:
         return None

@@ -10,8 +10,8 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.membership.features import reportable
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.tables import ClusterView
-from raftcluster.node.environment import Environment
 from raftcluster.node.node import Node
+from raftcluster.node.surroundings import Surroundings
 from raftcluster.transport.certificates import Minted, issue
 
 
@@ -31,12 +31,12 @@ class Position(NamedTuple):
     """Of the last entry, the last durable one and the last applied one."""
 
 
-class ClusterNode(Node):
+class ControlledNode(Node):
     """Thread: any but the tick thread."""
 
-    def __init__(self, path: Path, environment: Environment, *, ready_seconds: float = 0, **settings: Any) -> None:
+    def __init__(self, path: Path, surroundings: Surroundings, *, ready_seconds: float = 0, **settings: Any) -> None:
         """As `Node.open`."""
-        self._environment = environment
+        self._surroundings = surroundings
         super().__init__(path, **settings)
         self._wait_until_open(ready_seconds)
 

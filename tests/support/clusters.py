@@ -12,7 +12,7 @@ from raftcluster import Migration, Node, testing
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.machine import StateMachine
-from raftcluster.node.environment import Environment
+from raftcluster.node.surroundings import Surroundings
 from tests.support.helpers import eventually, free_ports
 
 SECONDS = 60.0
@@ -61,8 +61,8 @@ class Cluster(testing.Cluster):
     def _program(self, number: int) -> Sequence[StateMachine | Migration]:
         return self._make_machines()
 
-    def _environment(self, number: int) -> Environment:
-        return replace(super()._environment(number), sign=None)  # The fixtures of `real_nodes` choose the signer.
+    def _surroundings(self, number: int) -> Surroundings:
+        return replace(super()._surroundings(number), sign=None)  # The fixtures of `real_nodes` choose the signer.
 
     def settled(self) -> bool:
         """The open nodes are linked, know their leader, have stored and applied all, and have no membership work left."""

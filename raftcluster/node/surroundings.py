@@ -9,7 +9,7 @@ from raftcluster.transport.mint import Signer
 
 
 @dataclass(frozen=True, slots=True)
-class Environment:
+class Surroundings:
     """The functions are called from any thread, and must not block."""
 
     advanced_ms: Callable[[], int] = lambda: 0
