@@ -21,9 +21,9 @@ TUNINGS: Final[Sequence[Mapping[str, Any]]] = (
     {"appendEntriesUseBatch": False},
     {"appendEntriesPeriod": 0.0002, "autoTickPeriod": 0.0002},
     {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.0002},
-    {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
     {"appendEntriesPeriod": 0.002, "autoTickPeriod": 0.0005},
     {"appendEntriesPeriod": 0.004, "autoTickPeriod": 0.0005},
+    {"appendEntriesPeriod": 0.008, "autoTickPeriod": 0.0005},
 )
 """Of PySyncObj. With its defaults a call waits for a period of 0.1 s. Its queue of 100,000 commands never fills."""
 _SHARED: Final = {"connectionRetryTime": 0.1, "logCompactionMinEntries": 100_000}
