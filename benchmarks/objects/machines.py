@@ -1,4 +1,4 @@
-"""The measured objects, and their counterparts as state machines. Both `Limits` are those of the documentation."""
+"""The measured objects, and their counterparts as state machines. Both `Limits` follow the documentation."""
 
 from __future__ import annotations
 
