@@ -9,7 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftcluster.errors import Rejected
 from raftcluster.machines.quarantine.machine import AlreadyDelivered
+from raftcluster.objects.definition import NOT_ENABLED
 from tests.chaos.clients import CLAIM_SECONDS, HANDED_AGAIN
 from tests.chaos.recorder import load
 from tests.checkers import (
@@ -19,6 +21,7 @@ from tests.checkers import (
     leadership,
     leases,
     notices,
+    objects,
     once,
     order,
     register,
@@ -31,6 +34,7 @@ from tests.checkers.gaps import Gap, Loss
 from tests.checkers.greylisting import Check, Look, Rules
 from tests.checkers.leadership import Sample
 from tests.checkers.leases import Belief, Grant
+from tests.checkers.linearizability import Undecided
 from tests.checkers.notices import Handed, Publication, Seen
 from tests.checkers.once import Attempt
 from tests.checkers.order import Numbered
@@ -40,6 +44,9 @@ from tests.checkers.sessions import Sight
 from tests.checkers.tables import Digest
 
 Event = dict[str, Any]
+
+OBJECT_DEFECTS = (Rejected.code, NOT_ENABLED, "no-machine", "machine-failed")
+"""Codes of rejections that no fault excuses."""
 
 
 class Operation(NamedTuple):
@@ -139,6 +146,7 @@ def judge(history: History, final: Final, rules: Rules, losses: Sequence[Loss]) 
         _notices,
         _lists,
         _releases,
+        _objects,
     )
     for check in checks:
         check(verdict, history, final, rules)
@@ -164,7 +172,7 @@ def _registers(verdict: Verdict, history: History, _final: Final, _rules: Rules)
     for key, steps in keys.items():
         try:
             text = register.violation(steps)
-        except register.Undecided as undecided:
+        except Undecided as undecided:
             verdict.undecided.append(f"{key}: {undecided}")
             continue
         decided += len(steps)
@@ -322,6 +330,20 @@ def _releases(verdict: Verdict, history: History, final: Final, _rules: Rules) -
     standings = {message: Standing(*row) for message, row in final.held.items()}
     found = releases.violations(delivered, refused, standings, CLAIM_SECONDS)
     verdict.note("releases of held messages", len(delivered), found)
+
+
+def _objects(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:
+    for kind in objects.MODELS:
+        requests: dict[str, list[objects.Call]] = defaultdict(list)
+        found = []
+        for o in history.of(kind):
+            asked = o.asked
+            if o.outcome != "never":
+                request = objects.Request(kind, asked["part"], asked["method"], asked["arguments"])
+                requests[asked["request"]].append(objects.Call(o.call, o.ret, request, o.result))
+            elif asked["code"] in OBJECT_DEFECTS:
+                found.append(f"{asked['method']} of {o.session} was rejected: {asked['code']}")
+        verdict.note(f"linearizable {kind}", len(requests), found + objects.violations(requests.values()))
 
 
 def _check(operation: Operation) -> Check:

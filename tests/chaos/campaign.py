@@ -97,6 +97,8 @@ def finish(cluster: Cluster) -> Final:
     for node in cluster.nodes:
         node.ask("quiet", timeout=SETTLE_SECONDS)
     eventually(cluster.settled, SETTLE_SECONDS, "all nodes agree")
+    cluster.nodes[0].ask("close_objects", cluster.first_epoch)
+    eventually(cluster.settled, SETTLE_SECONDS, "all nodes agree")
     ledgers = {node.name: cluster.ask(node, "ledger") for node in cluster.nodes}
     counted = cluster.ask(cluster.nodes[0], "counted")
     notices = dict(cluster.ask(cluster.nodes[0], "notices"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b, sha256
@@ -20,19 +20,23 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Stora
 from raftcluster.machines.leases.machine import LeaseLost
 from raftcluster.machines.notifications.machine import Notification
 from raftcluster.machines.quarantine.machine import DeliveryFailed
+from raftcluster.request_ids import once
 from tests.chaos import ledger
 from tests.chaos.recorder import Recorder
+from tests.checkers.objects import READS, Request
+from tests.support.object_requests import ObjectRequests, closing_requests, perform
 
 T = TypeVar("T")
 
 EPOCH_SECONDS = 6.0
-"""A new set of configuration keys begins this often, so that no key's history grows beyond what can be searched."""
+"""A new set of keys begins this often, so that no key's history grows beyond what can be searched."""
 KEYS = 3
 TRIPLETS_PER_SECOND = 2.0
 RECENT_TRIPLETS = 40
 SHARED_PER_SECOND = 5.0
 """Ledger operations that all nodes ask for at the same time, under the same request id."""
 STATUS_SECONDS = 0.1
+CLOSING_SECONDS = 30.0
 LEASES = ("nightly", "report")
 HELD = b"Subject: held\r\n\r\n"
 HELD_KEY = b"a key that all nodes have, 32 B."
@@ -98,7 +102,7 @@ class Configurer(Client):
         self._known: dict[str, tuple[int, int | None]] = {}
 
     def step(self) -> None:
-        key = f"chaos/{int(time.monotonic() / EPOCH_SECONDS)}/{self.random.randrange(KEYS)}"
+        key = f"chaos/{epoch()}/{self.random.randrange(KEYS)}"
         config, chance = self.node.config, self.random.random()
         self._value += 1
         value = self._value
@@ -376,6 +380,61 @@ class Releaser(Client):
         return "250 taken"
 
 
+class ObjectUser(Client):
+    """Calls a dict, a counter and a queue at real handles, and repeats a command under its id until it has the result."""
+
+    pause = 0.05
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._requests = ObjectRequests(self.random, self.session)
+        self._count = 0
+
+    def step(self) -> None:
+        request = self._requests.choose(str(epoch()))
+        outcome, result = self._call(request)
+        if outcome == "ok":
+            self._requests.answered(request, result)
+
+    def close(self, epochs: Iterable[int]) -> None:
+        """Read all that was written in these epochs, and empty the queue."""
+        requests, result = closing_requests(map(str, epochs)), None
+        end = time.monotonic() + CLOSING_SECONDS
+        with suppress(StopIteration):
+            while True:
+                request, outcome = requests.send(result), ""
+                while outcome != "ok":
+                    if time.monotonic() > end:
+                        raise Unavailable(f"the queue is not empty after {CLOSING_SECONDS} s, at {request}")
+                    outcome, result = self._call(request)
+                if result is None:
+                    self._ending.wait(self.pause)
+
+    def _call(self, request: Request) -> tuple[str, Any]:
+        self._count += 1
+        name = f"{self.session}-{self._count}"
+        ident = blake2b(name.encode(), digest_size=16).digest()
+        shown = {"part": request.part, "method": request.method, "arguments": request.arguments, "request": name}
+
+        def act() -> Any:
+            with once(ident):
+                return perform(request, self.node, self.random.choice((0.05, 0.3, 1.0)))
+
+        outcome, result = self.attempt(request.kind, act, _same, **shown)
+        if outcome == "never" or request.method in READS:
+            return outcome, result
+        while outcome != "ok" and not self._ending.wait(self.pause):
+            outcome, result = self.attempt(request.kind, act, _same, **shown)
+        if self.random.random() < 0.1:
+            self.attempt(request.kind, act, _same, **shown)
+        return outcome, result
+
+
+def epoch() -> int:
+    """The number of the keys that are in use now."""
+    return int(time.monotonic() / EPOCH_SECONDS)
+
+
 def held_id(number: int) -> str:
     """The id of a message that all nodes hold."""
     return blake2b(f"held {number}".encode(), digest_size=16).hexdigest()
@@ -393,6 +452,7 @@ CLIENTS: dict[str, type[Client]] = {
     "consumer": Consumer,
     "lister": Lister,
     "releaser": Releaser,
+    "objects": ObjectUser,
 }
 
 

@@ -12,6 +12,7 @@ from random import Random
 from types import TracebackType
 from typing import Any, TypeVar
 
+from tests.chaos.clients import epoch
 from tests.chaos.network import Network
 from tests.chaos.nodes import PORT, NodeProcess, Refused, Silent
 from tests.chaos.volumes import FaultyVolume, Volume
@@ -50,6 +51,7 @@ class Cluster:
     ) -> None:
         """`load`: whether the recorded clients work on all nodes. `settings` are the greylist's."""
         self.seed = seed
+        self.first_epoch = epoch()
         self._load, self._settings = load, settings
         self.random = Random(f"faults {seed}")
         self.losses: list[Loss] = []

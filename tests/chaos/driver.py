@@ -24,14 +24,16 @@ from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.lifecycle.builtin_machines import all_machines
 from raftcluster.machine import ReadTables
 from raftcluster.membership.address_change import readdress
-from tests.chaos.clients import CLIENTS, Client
+from tests.chaos.clients import CLIENTS, Client, ObjectUser, epoch
 from tests.chaos.ledger import NAME as LEDGER
 from tests.chaos.ledger import PAGE, Ledger, read_page
 from tests.chaos.recorder import Recorder
 from tests.support.digests import digest
+from tests.support.object_requests import object_machines
 
 PRODUCT = "chaos/1"
-MACHINES = tuple(all_machines([Ledger()]))
+OWN_MACHINES = (Ledger(), *object_machines())
+MACHINES = tuple(all_machines(OWN_MACHINES))
 HASH_ENTRIES = 50
 """Tables are hashed after each entry whose index is a multiple of this."""
 HASH_ROWS = 500
@@ -66,7 +68,7 @@ class Driver:
             node=self._name,
             listen=(address, port),
             product=PRODUCT,
-            machines=[Ledger()],
+            machines=OWN_MACHINES,
             firewall=False,
         )
 
@@ -75,7 +77,7 @@ class Driver:
 
     def open(self) -> str:
         """Open the node, without waiting for a leader; its id."""
-        self._node = node = Node.open(self._directory, product=PRODUCT, machines=[Ledger()], ready_seconds=0)
+        self._node = node = Node.open(self._directory, product=PRODUCT, machines=OWN_MACHINES, ready_seconds=0)
         for machine in MACHINES:
             node.on_apply(machine.name, self._applied)
         node._runtime.on_role(self._role)
@@ -116,6 +118,10 @@ class Driver:
             client.end()
         for client in self._clients:
             client.join()
+
+    def close_objects(self, first_epoch: int) -> None:
+        """End the history of the objects: read all of them, and empty the queue."""
+        ObjectUser("closing", self.node, self._recorder, 0).close(range(first_epoch, epoch() + 1))
 
     @property
     def node(self) -> Node:

@@ -49,6 +49,12 @@ class Recording:
     def check(self, action: str, reason: str, delayed: int = 0, request: str = "", degraded: bool = False) -> None:
         self.did("check", result=[action, reason, delayed, degraded], triplet=7, request=request)
 
+    def used(
+        self, kind: str, method: str, arguments: list[Any], result: Any, outcome: str = "ok", request: str = ""
+    ) -> None:
+        request = request or str(len(self.events))
+        self.did(kind, outcome, result, "unavailable", part="", method=method, arguments=arguments, request=request)
+
 
 def good() -> Recording:
     r = Recording()
@@ -91,6 +97,11 @@ def good() -> Recording:
     r.event("delivered", session="mx1.1.releaser", message="m")
     r.event("ok", id="held", result=1)
     r.did("release", "never", message="m", code="quarantine-delivered")
+    r.used("dict", "set", ["a", 1], None)
+    r.used("dict", "set", ["a", 2], None, "never")
+    r.used("counter", "add", [5, ""], None, "unknown", request="twice")
+    r.used("counter", "add", [5, ""], 5, request="twice")
+    r.used("queue", "put", ["x", 0, 9], 1)
     return r
 
 
@@ -139,6 +150,9 @@ PLANTED: dict[str, Callable[[Recording], None]] = {
     ),
     "entries of lists": lambda r: r.did("list", name="lost", result=4),
     "releases of held messages": lambda r: r.event("delivered", session="mx1.1.releaser", message="m"),
+    "linearizable dict": lambda r: r.used("dict", "get", ["a"], 2),
+    "linearizable counter": lambda r: r.used("counter", "get", [""], 10),
+    "linearizable queue": lambda r: r.used("queue", "len", [], 0),
     "clients": lambda r: r.event("broken", session="mx1.1.client", error="KeyError()"),
 }
 

@@ -7,7 +7,8 @@ from random import Random
 
 import pytest
 
-from tests.checkers.register import Step, Undecided, violation
+from tests.checkers.linearizability import Undecided
+from tests.checkers.register import Step, violation
 
 
 def generated(seed: int, count: int, clients: int) -> list[Step]:

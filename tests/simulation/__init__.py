@@ -9,6 +9,7 @@ disk           two stores per process that answer when they like; crashes leave 
 process        one node: a replica and the duties of its driver
 machines       the small state machine that shows order, repetition and undone writes
 workload       clients: operations sent again under one id, reads of three kinds
+objects        clients of a Dict, a Counter and a Queue, whose history must be linearizable
 faults         what goes wrong, and the administrator who adds, removes and transfers
 replacement    one member for another, as the product's reconciler does it
 profiles       which of all that happens in which kind of run

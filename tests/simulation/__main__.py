@@ -54,6 +54,10 @@ SHOWN: Final = (
     "passed",
     "timelines",
 )
+SHOWN_OF_OBJECTS: Final = (
+    *("elections", "acknowledged", "reads", "repetitions", "unknown outcomes"),
+    *("partitions", "crashes", "power cuts", "snapshots"),
+)
 
 Portion = tuple[str, int, int]
 """(profile, first seed, end)"""
@@ -113,7 +117,7 @@ class Summary:
         for profile, counts in self._counts.items():
             shown = ", ".join(
                 f"{counts[name]} {name}"
-                for name in (counts if profile in LIGHT else SHOWN)
+                for name in (counts if profile in LIGHT else SHOWN_OF_OBJECTS if profile == "objects" else SHOWN)
                 if name not in ("seeds", "bad")
             )
             print(f"{profile:20} {counts['seeds']:5} seeds, {counts['bad']} bad: {shown}")

@@ -21,6 +21,7 @@ from tests.simulation.network import FETCH_FAILS, NEVER, Message, Network
 from tests.simulation.profiles import Options
 from tests.simulation.world import World
 from tests.support.memory_storage import MemoryDisk
+from tests.support.object_requests import object_machines
 
 EPOCH_MS: Final = 1.7e12
 """True time 0 as wall clocks show it."""
@@ -29,9 +30,9 @@ STRIKES: Final = {"request_vote": 0.1, "response_vote": 0.3, "next_node_idx": 0.
 """How often a process dies soon after it has sent such a message while its disk is behind."""
 
 
-def machines() -> list[StateMachine]:
+def machines(options: Options) -> list[StateMachine]:
     """What every node of the simulation runs."""
-    return [Ledger(), *all_machines()]
+    return [Ledger(), *all_machines(), *(object_machines() if options.objects else ())]
 
 
 class Resident(Protocol):
@@ -127,7 +128,7 @@ class Process:
             self.replica = Replica(
                 self.name,
                 self.founders,
-                machines(),
+                machines(self.options),
                 disk.log,
                 disk.tables,
                 ports,

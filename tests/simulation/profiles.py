@@ -60,6 +60,8 @@ class Options:
     """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `residents`."""
     destroyed: bool = False
     """Whether the cluster is dismantled in the end."""
+    objects: bool = False
+    """Whether the clients use a `Dict`, a `Counter` and a `Queue`, and nothing else."""
     healed: float = HEALED_SECONDS
     """Within this all must be well after the trouble."""
     disks_heal: bool = True
@@ -264,6 +266,16 @@ def _renewal(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _objects(random: Random) -> Options:
+    """The ready-made objects, briefly, through crashes, power cuts, partitions and snapshots."""
+    options = _common(random, cut=random.random() < 0.7)
+    faults = (*PARTITIONS, *CRASHES, "cut off the leader", "power", "power", "pause", "transfer")
+    return replace(
+        options, objects=True, faults=faults, faults_per_second=random.choice((1.0, 2.5)), operations_per_second=20.0,
+        disks=("fast", "mixed", "mixed", "slow"), voters=random.choice((3, 3, 3, 3, 3, 5)), seconds=3.5, sweep=2.0, compare=2.0,
+    )  # fmt: skip
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -284,6 +296,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "lame": _lame,
     "members": _members,
     "renewal": _renewal,
+    "objects": _objects,
 }
 
 

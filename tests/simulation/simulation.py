@@ -14,6 +14,7 @@ from tests.simulation import clones, damage, rollbacks
 from tests.simulation.checker import Checker
 from tests.simulation.faults import Faults
 from tests.simulation.network import Network
+from tests.simulation.objects import ObjectWorkload
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options, options_of
 from tests.simulation.progress import Progress
@@ -61,14 +62,17 @@ class Simulation:
         names = founders + [f"s{i}" for i in range(1, self.options.spares + 1)]
         self.processes: dict[str, Process] = {}
         ring, compare = self.options.bounds.ring, self.options.compare
-        self.checker = Checker(self.world, self.processes, founders, machines(), ring, compare, NOTIFICATIONS)
+        self.checker = Checker(
+            self.world, self.processes, founders, machines(self.options), ring, compare, NOTIFICATIONS
+        )
         guards = [each for each in disabled if each not in DATE_CHECKS]
         for name in names:
             self.processes[name] = Process(name, founders, self.world, self.options, self.checker, guards)
         self.network = Network(self.world, self.options, self.processes)
         for process in self.processes.values():
             process.network, process.peers = self.network, self.processes
-        self.workload = Workload(self.world, self.options, self.processes, self.checker)
+        kind = ObjectWorkload if self.options.objects else Workload
+        self.workload = kind(self.world, self.options, self.processes, self.checker)
         self.residents: Residents | None = None
         if self.options.residents:
             self.residents = residents = Residents(self.world, self.processes, founders[0], self.checker, disabled)
@@ -106,6 +110,8 @@ class Simulation:
             Progress(world, self.processes, self.faults.harmed, self.workload, self.checker).begin()
         world.run(world.time + self.options.seconds, self._failed)
         healed = self.heal()
+        if not self._failed():
+            self.workload.finish()
         if not self._failed():
             self.checker.sweep()
             self.checker.finish()

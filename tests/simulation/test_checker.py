@@ -6,11 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.queries import Queries
 from raftcluster.machines.greylist.check import RESULT, command
+from raftcluster.objects import Queue
+from tests.simulation.checker import Checker
 from tests.simulation.profiles import options_of
 from tests.simulation.services.greylisting import Greylisting
-from tests.simulation.simulation import Simulation
+from tests.simulation.simulation import Simulation, simulate
 
 KEY = bytes(16)
 
@@ -24,6 +27,39 @@ def test_a_read_that_no_majority_has_confirmed_is_seen(monkeypatch: pytest.Monke
             assert violations[0].startswith("linearizable read: "), violations
             return
     pytest.fail("30 seeds with unconfirmed reads, and none was seen")
+
+
+@pytest.fixture
+def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Mute the checks that look into the nodes, which would end a run first."""
+    violate = Checker.violate
+    monkeypatch.setattr(
+        Checker, "violate", lambda self, kind, text: kind in ("history", "liveness") and violate(self, kind, text)
+    )
+
+
+@pytest.mark.usefixtures("history_alone")
+def test_the_history_of_the_objects_alone_shows_a_missing_guard() -> None:
+    assert simulate("objects", 17).violations == []
+    assert "none of these can follow" in simulate("objects", 17, ["ack_gate"]).violations[0]
+
+
+DEFECTS = {
+    "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 7, "none of these can follow"),
+    "results are forgotten": (Ring, "get", lambda self, ident: None, 0, "several results"),
+    "no item comes back": (Queue, "_overdue", lambda self: iter(()), 0, "the queue is not empty"),
+    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 0, "none of these can follow"),
+}
+"""What is replaced and by what, a seed that shows it, and the finding."""
+
+
+@pytest.mark.usefixtures("history_alone")
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_the_history_of_the_objects_alone_shows_a_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    owner, name, replacement, seed, words = DEFECTS[defect]
+    monkeypatch.setattr(owner, name, replacement)
+    options = replace(options_of("objects", seed), healed=8.0)
+    assert words in Simulation("objects", seed, options=options).run().violations[0]
 
 
 def verdicts(*told: tuple[int, bool, int]) -> list[str]:

@@ -103,6 +103,9 @@ class Workload:
             self.operation()
         self._world.after(self._world.random.expovariate(self._options.operations_per_second), self._next)
 
+    def finish(self) -> None:
+        """The clients' last checks, in a healthy cluster. These have made theirs with each answer."""
+
     # ---- operations
 
     def operation(self) -> Client:

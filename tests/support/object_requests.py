@@ -1,0 +1,116 @@
+"""A `Dict`, a `Counter` and a `Queue`, and the requests that the clients of the simulation and of chaos make of them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Generator, Iterable
+from random import Random
+from typing import Any, Final
+
+from raftcluster import limits
+from raftcluster.machine import StateMachine
+from raftcluster.objects import Counter, Delivery, Dict, Queue, QueueFull
+from raftcluster.objects.handle import ObjectHost
+from tests.checkers.objects import FULL, Request
+
+KEYS: Final = "abc"
+BOUND: Final = 6
+LIFETIMES: Final = (0.0, 0.0, 0.3, 1.0)
+
+
+class Entries(Dict[str, int], name="dict"): ...
+
+
+class Numbers(Counter, name="counter"): ...
+
+
+class Jobs(Queue[str], name="queue"): ...
+
+
+CLASSES: Final = {kind.name: kind for kind in (Entries, Numbers, Jobs)}
+
+
+def object_machines() -> list[StateMachine]:
+    return [kind() for kind in CLASSES.values()]
+
+
+def perform(request: Request, host: ObjectHost, deadline: float = limits.CALL_SECONDS) -> Any:
+    """Call the method at a handle. Returns its result as JSON would hold it."""
+    handle: Any = CLASSES[request.kind](host, deadline=deadline)
+    method = {"len": "__len__", "contains": "__contains__"}.get(request.method, request.method)
+    try:
+        result = getattr(handle, method)(*request.arguments)
+    except QueueFull:
+        return FULL
+    if isinstance(result, Delivery):
+        return [result.item, result.id, result.attempt]
+    return [list(entry) for entry in result] if method == "items" else result
+
+
+class ObjectRequests:
+    """Random requests that build on recent results."""
+
+    def __init__(self, random: Random, name: str) -> None:
+        self._random, self._name = random, name
+        self._count = 0
+        self._values: dict[str, int | None] = {}
+        """Key -> the value that was last read or set."""
+        self._deliveries: deque[tuple[int, int]] = deque(maxlen=3)
+        """(id, attempt)"""
+
+    def choose(self, part: str) -> Request:
+        """The dict and the counter are used under the keys of `part`; the queue has no keys."""
+        return self._random.choice((self._dict, self._counter, self._queue, self._queue))(part)
+
+    def answered(self, request: Request, result: Any) -> None:
+        match request:
+            case Request("dict", _, "get" | "setdefault", [key, *_]):
+                self._values[key] = result
+            case Request("dict", _, "set", [key, value]):
+                self._values[key] = value
+            case Request("queue", _, "take", _) if result is not None:
+                self._deliveries.append((result[1], result[2]))
+
+    def _dict(self, part: str) -> Request:
+        key, other = (f"{part}/{each}" for each in self._random.sample(KEYS, 2))
+        value = self._random.getrandbits(30)
+        choices = [
+            *[("get", [key]), ("set", [key, value]), ("compare_and_set", [key, self._values.get(key), value])] * 2,
+            *[("items", [f"{part}/"])] * 2,
+            ("contains", [key]),
+            ("update", [{key: value, other: value}]),
+            ("setdefault", [key, value]),
+            ("delete", [key]),
+            ("pop", [key]),
+        ]
+        return Request("dict", part, *self._random.choice(choices))
+
+    def _counter(self, part: str) -> Request:
+        amount = self._random.randint(-1_000, 100_000)
+        choices = [*[("add", [amount, part])] * 6, *[("get", [part])] * 4, ("reset", [part])]
+        return Request("counter", part, *self._random.choice(choices))
+
+    def _queue(self, _part: str) -> Request:
+        random = self._random
+        self._count += 1
+        lifetime = random.choice(LIFETIMES)
+        choices: list[tuple[str, list[Any]]] = [
+            *[("put", [f"{self._name}-{self._count}", random.randint(-1, 1), BOUND])] * 3,
+            *[("take", [lifetime])] * 4,
+            ("len", []),
+            ("is_ready", []),
+        ]
+        if self._deliveries:
+            number, attempt = random.choice(self._deliveries)
+            choices += [*[("acknowledge", [number])] * 3, ("postpone", [number, attempt, lifetime])]
+        return Request("queue", "", *random.choice(choices))
+
+
+def closing_requests(parts: Iterable[str]) -> Generator[Request, Any, None]:
+    """The end of a history: read everything, and empty the queue, so that any loss shows. Send it each request's result."""
+    for part in parts:
+        yield Request("dict", part, "items", [f"{part}/"])
+        yield Request("counter", part, "get", [part])
+    while (yield Request("queue", "", "len")):
+        while delivery := (yield Request("queue", "", "take", [max(LIFETIMES)])):
+            yield Request("queue", "", "acknowledge", [delivery[1]])
