@@ -11,6 +11,7 @@ import math
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from tests.checkers.linearizability import Undecided, search
@@ -190,9 +191,23 @@ def violations(requests: Iterable[Sequence[Call]]) -> list[str]:
             parts[first.request.kind, first.request.part].append(first._replace(call=min(each.call for each in tries)))
     for (kind, part), steps in parts.items():
         try:
-            text = search(steps, MODELS[kind], MODELS[kind].initial)
+            is_plain = kind == "queue" and _has_order_without_lost_puts(steps)
+            text = None if is_plain else search(steps, MODELS[kind], MODELS[kind].initial)
         except Undecided as undecided:
             text = str(undecided)
         if text is not None:
             found.append(f"{f'{kind} {part}'.strip()}: {text}")
     return found
+
+
+def _has_order_without_lost_puts(steps: Sequence[Call]) -> bool:
+    """A smaller search. A put of unknown outcome may have failed, so an order without those that were never delivered is valid."""
+    delivered = [each.result[0] for each in steps if each.request.method == "take" and isinstance(each.result, list)]
+    kept = [
+        each
+        for each in steps
+        if each.ret < math.inf or each.request.method != "put" or each.request.arguments[0] in delivered
+    ]
+    with suppress(Undecided):
+        return len(kept) < len(steps) and search(kept, MODELS["queue"], MODELS["queue"].initial) is None
+    return False
