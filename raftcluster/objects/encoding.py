@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import inspect
 import types
 import typing
 from collections import abc
@@ -43,6 +44,17 @@ class Encoding(NamedTuple):
     """The type's structure. Two programs with equal texts store equal bytes."""
     encode: Callable[[Any], Value]
     decode: Callable[[Value], Any]
+    fields: Mapping[str, Any] | None = None
+    """Of a record: name -> `Encoding`."""
+    required: frozenset[str] = frozenset()
+    """The fields without a default."""
+
+    def can_read(self, old: Encoding) -> bool:
+        """True if it decodes all that `old` has written: the same type, or a record with new defaults or fewer fields."""
+        if self.fields is None or old.fields is None:
+            return self.text == old.text
+        shared = self.fields.keys() & old.fields.keys()
+        return self.required <= shared and all(self.fields[name].can_read(old.fields[name]) for name in shared)
 
 
 class Scope(NamedTuple):
@@ -287,8 +299,13 @@ def _record(kind: Any, scope: Scope) -> Encoding:
         name: convert_field(name, lambda hint: encoding_of(hint, inner), hints.get(name, Any)) for name in sorted(names)
     }
 
+    if is_dict:
+        required = frozenset(kind.__required_keys__)
+    else:
+        required = frozenset(name for name, it in inspect.signature(kind).parameters.items() if it.default is it.empty)
+
     def check_keys(given: abc.Set[str]) -> None:
-        if is_dict and not kind.__required_keys__ <= given <= fields.keys():
+        if is_dict and not required <= given <= fields.keys():
             raise Mismatch(f"a dict with other keys than {kind.__name__} has")
 
     def encode(value: Any) -> Value:
@@ -305,9 +322,10 @@ def _record(kind: Any, scope: Scope) -> Encoding:
         try:
             return kind(**known)
         except TypeError:
-            raise Mismatch(f"{kind.__name__} needs more than the fields {', '.join(known)}") from None
+            raise Mismatch(f"{kind.__name__} lacks {', '.join(sorted(required - known.keys()))}") from None
 
-    return Encoding(f"{{{', '.join(f'{name}: {each.text}' for name, each in fields.items())}}}", encode, decode)
+    text = ", ".join(f"{name}: {each.text}" for name, each in fields.items())
+    return Encoding(f"{{{text}}}", encode, decode, fields, required)
 
 
 def _union(members: tuple[Any, ...], scope: Scope) -> Encoding:

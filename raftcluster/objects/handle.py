@@ -130,6 +130,8 @@ class Handle:
     def _request(self, name: str, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Value:
         try:
             return [name, self._definition.methods[name].encode(arguments, named)]
+        except TypeError as error:
+            raise TypeError(f"{self._definition.name}.{name}: {error}") from None
         except Mismatch as error:
             subject = f"{self._definition.name}.{name}"
             raise Rejected(f"{subject}: {error}", subject=subject, remedy="pass the annotated type") from None

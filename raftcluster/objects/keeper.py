@@ -54,7 +54,10 @@ class Objects(Background):
         for each in machines:
             if isinstance(each, Replicated):
                 self._versions.setdefault(each.name, {})[each.schema] = each._definition
-        for name in self._versions:
+        for name, versions in self._versions.items():
+            old, new = versions[min(versions)].tables, versions[max(versions)].tables
+            for table in sorted(old.keys() & new.keys()):
+                new[table].check_successor_of(old[table])
             self._followers[name] = Followers()
             host.on_apply(name, self._followers[name].signal)
         super().__init__("objects", is_needed=bool(self._versions))

@@ -39,6 +39,13 @@ class TableType:
         self.text = f"Table[{self._key.text}, {self._value.text}] of {self._max_bytes} bytes"
         self.text += "".join(f", after version {last} from {old.text}" for last, _, old in self._upgrades)
 
+    def check_successor_of(self, old: TableType) -> None:
+        """Raise unless the rows of the class's former version can be read. After a migration it would be too late."""
+        reader = next((taken for last, _, taken in self._upgrades if old._version <= last), self._value)
+        if not reader.can_read(old._value):
+            text = f"the rows of {self.name} are {old._value.text} in version {old._version}, and would be read as {reader.text}"
+            raise self._refused(text, f"give the table upgrade={{{old._version}: function}} that takes the old type")
+
     def to_key(self, key: object) -> bytes:
         if type(key) is str and len(key) <= self._text_length and key.isascii():
             return self._text_prefix + key.encode()
@@ -83,7 +90,7 @@ class TableType:
             value = (due[0][1] if due else self._value).decode(plain)
         except Mismatch as error:
             written = HEAD.unpack_from(row)[1]
-            remedy = f"give the table upgrade={{{written}: function}}"
+            remedy = f"in the next version of the class, give the table upgrade={{{written}: function}}"
             text = f"a row of {self.name} from version {written}: {error}"
             raise self._refused(text, remedy if written < self._version else "upgrade this program") from None
         for upgrade, _ in due:

@@ -398,7 +398,10 @@ class Cluster:
 
 
 def _instances(machines: Iterable[Machine]) -> list[StateMachine | Migration]:
-    return [each() if callable(each) else each for each in machines]
+    given: list[Any] = list(machines)
+    if any(isinstance(each, list | tuple) for each in given):
+        raise Rejected("the state machines are in a list", subject="machines", remedy="write Cluster(3, Limits, Jobs)")
+    return [each() if callable(each) else each for each in given]
 
 
 def _common_leader(nodes: Sequence[ControlledNode]) -> str | None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import pytest
 
-from raftcluster import DataVersion
+from raftcluster import DataVersion, Rejected
 from raftcluster.objects import Queue, Replicated, Table
 from raftcluster.objects.catalog import Announcement, Catalog
 from raftcluster.objects.rows import TABLES
-from tests.objects.hosts import handle
+from tests.objects.hosts import ObjectHost, handle
 from tests.support.local_host import LocalTables
 
 OLD, NEW = {"take": "() -> int"}, {"take": "() -> int", "reset": "() -> None"}
@@ -76,3 +78,43 @@ def test_inspect_accepts_what_commands_write_and_finds_damage():
         key, value = rows[-1]
         with pytest.raises(Exception):  # noqa: B017 - `Inspectable` allows any
             Jobs().inspect(table, key, value + b"\xc1")
+
+
+@dataclass
+class Alias:
+    target: str
+
+
+@dataclass
+class Noted(Alias):
+    note: str = ""
+
+
+@dataclass
+class Several:
+    targets: list[str]
+
+
+def to_several(old: Alias) -> Several:
+    return Several([old.target])
+
+
+def from_text(old: str) -> Several:
+    return Several([old])
+
+
+def test_a_migration_is_refused_unless_its_rows_can_be_read():
+    def migrate(table):
+        class Old(Replicated, name="aliases"):
+            rows = Table(Alias)
+
+        class New(Replicated, name="aliases", version=2):
+            rows = table
+
+        return ObjectHost(Old, New)
+
+    migrate(Table(Noted))
+    migrate(Table(Several, upgrade={1: to_several}))
+    for table in (Table(Several), Table(int), Table(Several, upgrade={1: from_text})):
+        with pytest.raises(Rejected, match=r"are \{target: str\} in version 1.*upgrade=\{1: function\}"):
+            migrate(table)
