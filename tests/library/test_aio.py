@@ -46,7 +46,7 @@ WITHOUT: dict[type, dict[str, str]] = {
         "schemas": "never waits",
     },
     Config: {"apply": SIGNALS, "close": ENDS, "troubles": INNER},
-    Greylist: {"submit": SIGNALS, "close": ENDS, "troubles": INNER},
+    Greylist: {"submit": SIGNALS, "preload": "imports modules, once at the start", "close": ENDS, "troubles": INNER},
     Records: {"export": ITERATED},
     GreylistLists: dict.fromkeys(("ruling", "rule", "revision", "refresh"), INNER),
     Quarantine: {"attach": SIGNALS, "close": ENDS},

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 NODE_ONLY = {
     "config": {"troubles"},
     "config.local": {"guard", "values"},
-    "greylist": {"close", "troubles"},
+    "greylist": {"close", "preload", "troubles"},
     "greylist.lists": {"refresh", "rule", "ruling"},
     "greylist.records": set(),
     "lease": set(),

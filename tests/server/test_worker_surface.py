@@ -20,7 +20,7 @@ from raftcluster.server.worker import WorkerGreylist
     [
         (Config, api.RemoteConfig, "register aregister load aload apply", "close troubles"),
         (LocalConfig, api.RemoteLocal, "guard", "values"),
-        (Greylist, WorkerGreylist, "", "close known_settings troubles"),
+        (Greylist, WorkerGreylist, "", "close known_settings preload troubles"),
         (GreylistLists, api.RemoteLists, "", "due refresh rule ruling"),
         (Records, api.RemoteRecords, "", ""),
         (Notifications, api.RemoteNotifications, "", "close"),

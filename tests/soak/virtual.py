@@ -81,7 +81,7 @@ class VirtualSoak:
         self.world = world = World(f"soak/{seed}")
         names = [f"n{number}" for number in range(1, NODES + 1)]
         self.processes: dict[str, Process] = {}
-        checker = Bystander(world, self.processes, names, machines(), BOUNDS.ring)
+        checker = Bystander(world, self.processes, names, machines(OPTIONS), BOUNDS.ring)
         for name in names:
             self.processes[name] = Process(name, names, world, OPTIONS, checker, ())
         self._network = network = Network(world, OPTIONS, self.processes)
