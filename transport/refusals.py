@@ -63,6 +63,13 @@ class Refused(LinkRefused):
         return {"refused": self.reason, "text": self.message, "remedy": self.remedy}
 
 
+class HungUp(Refused):
+    """A handshake that the peer has left without a reason, as it does when it stops or replaces the attempt. It is no warning."""
+
+    def __init__(self) -> None:
+        super().__init__("tls", "the peer closed the connection during the handshake", by_peer=True)
+
+
 class RefusalLog:
     """Counts and logs refusals. Thread: any."""
 
@@ -76,7 +83,7 @@ class RefusalLog:
     def note(self, peer: str, refused: Refused) -> None:
         """Count a refusal, and log it unless the same reason and peer were logged within `REFUSAL_LOG_SECONDS`."""
         now = self._clock()
-        key = (refused.reason, peer)
+        key = ("" if isinstance(refused, HungUp) else refused.reason, peer)  # It must not hide a warning.
         with self._lock:
             self.counts[refused.reason] += 1
             logged, omitted = self._last.pop(key, (float("-inf"), 0))
@@ -85,7 +92,8 @@ class RefusalLog:
                 del self._last[next(iter(self._last))]
             self._last[key] = (logged, omitted + 1) if quiet else (now, 0)
         if not quiet:
-            LOGGER.warning(
+            LOGGER.log(
+                logging.INFO if isinstance(refused, HungUp) else logging.WARNING,
                 "refused [%s] %s: %s%s%s",
                 refused.reason,
                 peer,

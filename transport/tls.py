@@ -31,7 +31,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.transport import certificates
 from raftcluster.transport.memory_file import memory_file
 from raftcluster.transport.ports import Identity, SubjectId
-from raftcluster.transport.refusals import Refused
+from raftcluster.transport.refusals import HungUp, Refused
 from raftcluster.transport.sockets import Socket
 
 _VERIFY: Final = {9: "not-yet-valid", 10: "expired", 18: "untrusted", 19: "untrusted", 20: "untrusted", 21: "untrusted"}
@@ -319,7 +319,7 @@ def _refused(error: ssl.SSLError) -> Refused:
             remedy="is it of this cluster and of an active generation, and are both clocks right?",
         )
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
-        return Refused("tls", "the peer closed the connection during the handshake", by_peer=True)
+        return HungUp()
     name = error.reason or "unknown error"
     by_peer = "_ALERT_" in name
     return Refused(

@@ -15,7 +15,7 @@ from raftcluster.transport import acceptor, handshake
 from raftcluster.transport.acceptor import RateLimiter
 from raftcluster.transport.handshake import JOIN, KINDS, RAFT, SNAPSHOT
 from raftcluster.transport.ports import Identity, Peer, SubjectId
-from raftcluster.transport.refusals import REASONS, RefusalLog, Refused
+from raftcluster.transport.refusals import REASONS, HungUp, RefusalLog, Refused
 
 ABOUT = {"product": "gateway/4.2", "schema": {"greylist": 1, "config": 2}}
 OURS = handshake.hello("mail", RAFT, ABOUT)
@@ -162,6 +162,14 @@ def test_a_refusal_has_an_error_code_and_a_reason() -> None:
 
 def test_identities_hide_their_key() -> None:
     assert "SECRET" not in repr(Identity("c", "a", 1, b"certificate", b"SECRET"))
+
+
+def test_a_peer_that_hangs_up_is_no_warning_and_hides_none(caplog: pytest.LogCaptureFixture) -> None:
+    log = RefusalLog()
+    with caplog.at_level(logging.INFO, "raftcluster.transport"):
+        log.note("b", HungUp())
+        log.note("b", Refused("tls", "bad record"))
+    assert ([record.levelname for record in caplog.records], log.counts) == (["INFO", "WARNING"], {"tls": 2})
 
 
 def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
