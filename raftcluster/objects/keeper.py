@@ -127,7 +127,7 @@ class Objects(Background):
             )
             if found is None:
                 text = f"the changes of {table} behind number {after} are no longer kept"
-                raise FellBehind(text, subject=table, remedy="watch anew, then read the table")
+                raise FellBehind(text, subject=table, remedy="watch again, then read the table")
             return [{"number": number, "key": key, "row": row} for number, key, row in found], after + len(found)
 
         return StreamCursor(lambda: since, lambda number: None, read)

@@ -112,7 +112,7 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def postpone(self, id: int, attempt: int, lifetime: float) -> bool:
-        """Have a taken item come back `lifetime` seconds from now; with 0 at once. Returns False if it is gone, or taken anew."""
+        """Have a taken item come back `lifetime` seconds from now; with 0 at once. Returns False if it is gone, or was taken again."""
         state = self._states.get(id)
         if state is None or state.attempts != attempt:
             return False

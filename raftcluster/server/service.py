@@ -63,7 +63,7 @@ class Service:
     """A node with its policy server, control socket and worker socket. It starts them on entry of `with`, and stops them on exit.
 
     Entry waits up to 10 s for a quorum; without one the policy server answers as `on_unavailable` says. `status` works from the
-    beginning. Raises what `Node.open` raises, `AddressInUse` and `MissingPrivilege`. With `notify` systemd is told when all parts listen.
+    beginning. Raises what `Node.open` raises, `AddressInUse` and `MissingPrivilege`. With `notify` it reports to systemd when all parts listen.
     """
 
     node: Node
