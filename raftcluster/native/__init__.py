@@ -43,6 +43,16 @@ EXTENSION, EXTENSION_STATE = _load()
 """The module or None, and the reason for people."""
 
 
+PLAIN: Final[dict[str, Any]] = {}
+"""The Python version of each component, by name."""
+
+
+def kernel(plain: F) -> F:
+    """The extension's function or class that has the name of `plain`; without the extension `plain` itself."""
+    PLAIN[plain.__name__] = plain
+    return plain if EXTENSION is None else cast(F, getattr(EXTENSION, plain.__name__))
+
+
 def in_c(function: F) -> F:
     """The counterpart of `function`, which has it as `__wrapped__`; without the extension `function` itself."""
     if EXTENSION is None:
