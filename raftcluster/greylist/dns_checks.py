@@ -16,7 +16,7 @@ Without an answer nothing changes. A pass does not exempt by default, because sp
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from queue import SimpleQueue
 from typing import Final
@@ -34,7 +34,7 @@ from raftcluster.greylist.request import CheckRequest
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import PASS
-from raftcluster.machines.greylist.settings import Settings
+from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 
 DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
 CORRESPONDENT: Final = "correspondent"
@@ -51,7 +51,7 @@ class DnsChecks:
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """See `Decider.submit`."""
         if (exemption := request.exemption) is None:
-            self._decider.submit(request, partial(self._review, request, on_verdict, end), end)
+            self._decider.submit(request, partial(self.review, request, on_verdict, end), end)
             return
 
         def on_facts(facts: DnsFacts) -> None:
@@ -61,6 +61,10 @@ class DnsChecks:
                 on_verdict(self._exempt(exemption.reason), None)
 
         self.lookups.ask(exemption.question, seconds_until(end) * DNS_SHARE, on_facts)
+
+    def pools(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[str | None]:
+        """For each mail the `pool` of its first command, or empty; None if a deferral needs `review`. Never waits."""
+        return ["" if current.settings.spf == "off" else None] * len(mails)
 
     def exemption(self, reason: str, settings: Settings, mail: Mail) -> ConditionalExemption | None:
         """The exemption of an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
@@ -116,7 +120,7 @@ class DnsChecks:
         else:
             self.lookups.ask(question, seconds_until(end) * DNS_SHARE, on_facts)
 
-    def _review(
+    def review(
         self,
         request: CheckRequest,
         on_final: OnVerdict,
@@ -163,6 +167,8 @@ class DnsChecks:
                 repeat(pool, lambda *_: None, time.monotonic() + limits.CALL_SECONDS)
 
         self.lookups.ask(question, (end - began) * DNS_SHARE, on_facts, on_late)
+
+    _review = review  # The name in api.pxi.
 
 
 def objection(facts: DnsFacts) -> str:

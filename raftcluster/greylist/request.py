@@ -41,6 +41,8 @@ class CheckRequest:
     """The command has the flag `ACCESS_LINE`. Set with the aliases."""
     is_authentic = False
     """SPF has passed, so the mail may be a correspondent's whatever the client's name. Set only in a repetition."""
+    follows_deferral = False
+    """The command has the flag `REPEATED`."""
     exemption: ConditionalExemption | None = None
     """Set if the request is submitted only when DNS objects to its exemption."""
 
@@ -93,7 +95,7 @@ class CheckRequest:
             flags |= ACCESS_LINE
         if aliases or self.is_access_line:
             flags, rest = (
-                flags | ALIASED | (REPEATED if self.mail.pool or self.is_authentic else 0),
+                flags | ALIASED | (REPEATED if self.follows_deferral else 0),
                 rest + aliases + len(aliases).to_bytes(),
             )
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
@@ -164,6 +166,7 @@ class CheckRequest:
         """The request that follows this one, now that DNS has answered."""
         repetition = copy(self)
         repetition.mail, repetition.is_authentic = mail, is_authentic
+        repetition.follows_deferral = bool(mail.pool) or is_authentic
         repetition.next_operation()
         repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
         repetition.renew(self.current)
