@@ -16,7 +16,6 @@ import msgpack
 
 from raftcluster import limits
 from raftcluster.errors import FrameError
-from raftcluster.native import in_c
 
 CLAIMS_BYTES = 256
 """Longer values are read once without allocating anything, to verify their claimed lengths: see `unpack`."""
@@ -32,7 +31,6 @@ _idle_packers: list[Any] = []
 """A new packer costs more than packing a small value. One that is in use is not here, so no two threads share it."""
 
 
-@in_c
 def pack(value: Value) -> bytes:
     """One value as msgpack bytes. Deterministic for equal values whose dicts were filled in the same order."""
     try:

@@ -5,12 +5,15 @@ An API written against it knows nothing of Raft.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Literal, NamedTuple, Protocol, TypeVar
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.machine import ReadTables
+from raftcluster.request_ids import ID_BYTES
 from raftcluster.version import VERSION
 
 PRODUCT: Final = f"raftcluster/{VERSION}"
@@ -22,6 +25,12 @@ current at most so many seconds ago."""
 
 Completion = Callable[[Value | None, RaftclusterError | None], None]
 """Gets (result, None) or (None, error), once, on the tick thread. It must not block."""
+
+Errors = dict[int, RaftclusterError]
+"""Position of a command -> its error."""
+
+BatchCompletion = Callable[[list[Value], Errors], None]
+"""Gets the results of a list of commands, with None for those that have an error; once, on the tick thread. It must not block."""
 
 T = TypeVar("T")
 
@@ -86,3 +95,74 @@ class Host(Protocol):
         It must only signal. `DataVersion` stops the node; other exceptions are logged. A callback cannot be removed, so
         register one per API object and not one per caller.
         """
+
+
+def submit_many(
+    host: Host,
+    machine: str,
+    commands: Sequence[Value],
+    callback: BatchCompletion,
+    *,
+    ids: Sequence[bytes | None] | None = None,
+    deadline: float = 2.0,
+) -> None:
+    """`Host.submit` for each of `commands`, with its id in `ids`, and one `callback` for all. If it raises, nothing is submitted.
+
+    A host may do that more cheaply in a method `submit_many` with these arguments, as a node does.
+    """
+    if (method := getattr(host, "submit_many", None)) is not None:
+        method(machine, commands, callback, ids=ids, deadline=deadline)
+        return
+    check_ids(ids, len(commands))
+    gathering = Gathering(len(commands), callback)
+    for at, command in enumerate(commands):
+        try:
+            host.submit(
+                machine, command, partial(gathering.put_one, at), id=ids[at] if ids else None, deadline=deadline
+            )
+        except RaftclusterError as error:
+            if not at:
+                raise
+            gathering.put_one(at, None, error)
+    if not commands:
+        callback([], {})
+
+
+def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:
+    """Raise `Rejected` unless `ids` is None, or has a request id or None for each of `count` commands."""
+    if ids is not None and not (
+        len(ids) == count
+        and {*map(type, ids)} <= {bytes, type(None)}
+        and {*map(len, filter(None, ids))} <= {ID_BYTES}
+        and (all(ids) or b"" not in ids)
+    ):
+        raise Rejected(f"each command needs an id of {ID_BYTES} bytes, or None", subject="ids")
+
+
+class Gathering:
+    """The results of a list of commands, which arrive in parts. Calls `callback` after the last one. Thread: any."""
+
+    def __init__(self, count: int, callback: BatchCompletion) -> None:
+        self._values: list[Value] = [None] * count
+        self._errors: Errors = {}
+        self._missing, self._callback = count, callback
+        self._lock = threading.Lock()
+
+    def put(self, positions: Sequence[int], values: list[Value], errors: Errors) -> None:
+        """Take the results of the commands at `positions`, which ascend. The keys of `errors` count within this part."""
+        with self._lock:
+            if positions[-1] - positions[0] + 1 == len(positions):
+                self._values[positions[0] : positions[-1] + 1] = values
+            else:
+                for at, value in zip(positions, values, strict=True):
+                    self._values[at] = value
+            for at, error in errors.items():
+                self._errors[positions[at]] = error
+            self._missing -= len(positions)
+            if self._missing:
+                return
+        self._callback(self._values, self._errors)
+
+    def put_one(self, at: int, value: Value, error: RaftclusterError | None) -> None:
+        """Take the result of the command at position `at`."""
+        self.put((at,), [value], {} if error is None else {0: error})

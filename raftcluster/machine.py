@@ -14,7 +14,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
 from raftcluster.codec import Value
@@ -72,6 +72,11 @@ class StateMachine(Protocol):
 
     def tick(self, tables: Tables, time: int) -> None:
         """Optional: do bounded background work, such as expiry. Called after the commands of each log entry, so not while idle."""
+
+
+ApplyMany = Callable[[list[Value], int, Tables, int], list[bytes]]
+"""`apply_many(commands, start, tables, time)`, which a built-in machine may have: the results of a run of `commands[start:]`, exactly
+as `apply` would give them one by one. It stops before a command that it leaves to `apply`, and has changed nothing for that one."""
 
 
 @runtime_checkable

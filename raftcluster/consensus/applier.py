@@ -14,21 +14,20 @@ from typing import Final, TypeVar
 from raftcluster import failpoints, limits
 from raftcluster.codec import Value, is_readable, pack
 from raftcluster.consensus import operations
-from raftcluster.consensus.operations import Operation, Result, Ring
+from raftcluster.consensus.operations import DONE, Operation, Result, Ring
 from raftcluster.errors import DataVersion, Rejected, StorageFailed, StorageRefusal
 from raftcluster.feature_gate import FeatureGate, GatedMachine
-from raftcluster.machine import ReadTables, StateMachine, Tables
-from raftcluster.native import FieldsInC, in_c
+from raftcluster.machine import ApplyMany, ReadTables, StateMachine, Tables
 from raftcluster.storage.overlay import Overlay
 from raftcluster.storage.ports import Entry, TableStore
 
 log = logging.getLogger("raftcluster.engine")
 
 T = TypeVar("T")
-NOTHING_BYTES: Final = len(pack([[operations.DONE, None]]))
+NOTHING_BYTES: Final = len(pack([[DONE, None]]))
 
 
-class Applier(FieldsInC["Applier"]):
+class Applier:
     """The machines of one node, and their tables as applied. Thread: tick thread only."""
 
     def __init__(self, machines: Sequence[StateMachine], store: TableStore, ring_operations: int, stamp: int) -> None:
@@ -86,7 +85,6 @@ class Applier(FieldsInC["Applier"]):
         self._ring.load(self._ring_tables)
         self.stamp = max(self.stamp, stamp)
 
-    @in_c
     def apply(self, entry: Entry) -> tuple[list[tuple[bytes, list[Result]]], set[str]]:
         """Execute a committed entry. Returns the results by operation, and the machines that had a command in it.
 
@@ -147,7 +145,33 @@ class Applier(FieldsInC["Applier"]):
             error.code = "no-machine"
             return [operations.rejection(error)] * len(operation.commands)
         machine, tables = found
-        return self._run(machine.apply, operation.commands, tables, stamp)
+        commands = operation.commands
+        if not isinstance(machine, GatedMachine) or not hasattr(machine, "apply_many"):
+            return self._run(machine.apply, commands, tables, stamp)
+        results: list[Result] = []
+        while len(results) < len(commands):
+            results += self._run_many(machine.apply_many, commands, len(results), tables, stamp)
+            if len(results) < len(commands):
+                results += self._run(machine.apply, [commands[len(results)]], tables, stamp)
+        return results
+
+    def _run_many(
+        self, apply_many: ApplyMany, commands: list[Value], start: int, tables: Tables, stamp: int
+    ) -> list[Result]:
+        """The results of as many commands from `start` on as `apply_many` takes. None of them if it fails: `apply` then decides."""
+        if self._result_bytes + len(commands) * limits.RESULT_BYTES > limits.ENTRY_RESULT_BYTES:
+            return []
+        try:
+            values = apply_many(commands, start, tables, stamp)
+        except (StorageRefusal, MemoryError) as error:
+            raise self._stop(error, tables) from error
+        except Exception:  # noqa: BLE001 - `apply` meets it again
+            self.overlay.rollback()
+            self.overlay.begin()
+            return []
+        self.overlay.keep()
+        self._result_bytes += sum(map(len, values))
+        return [[DONE, value] for value in values]
 
     def _run(
         self, work: Callable[[T, Tables, int], Value], subjects: Sequence[T], tables: Tables, stamp: int
@@ -158,7 +182,7 @@ class Applier(FieldsInC["Applier"]):
         for subject in subjects:
             try:
                 value = work(subject, tables, stamp)
-                result = [operations.DONE, value]
+                result = [DONE, value]
                 if type(value) is bytes:
                     size = len(value)
                 elif value is None:

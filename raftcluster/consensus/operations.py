@@ -22,7 +22,6 @@ from raftcluster import limits
 from raftcluster.codec import PLAIN, Value, pack, unpack, unpack_items
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.machine import ReadTables, Tables
-from raftcluster.native import FieldsInC, in_c
 
 REGULAR = b"\x00"
 NO_OP = b"\x01"
@@ -82,7 +81,6 @@ def _refused(code: str, message: str, operation: Operation, remedy: str) -> Reje
     return error
 
 
-@in_c
 def decode_operation(packed: bytes) -> Operation | None:
     """None for anything else, on every node alike.
 
@@ -136,7 +134,6 @@ def entry_stamp(command: bytes) -> int | None:
     return min(int.from_bytes(command[1 : 1 + STAMP_BYTES], "big"), limits.TIME_MS)
 
 
-@in_c
 def entry_operations(command: bytes) -> list[bytes]:
     """The packed operations of a stamped entry; none if it is malformed."""
     try:
@@ -190,7 +187,7 @@ def _cut(text: object, most: int) -> str:
     return str(text)[:most].encode("utf-8", "backslashreplace")[:most].decode("utf-8", "ignore")
 
 
-class Ring(FieldsInC["Ring"]):
+class Ring:
     """The results of the last operations, evicted in log order. Part of the tables, so of snapshots and digests.
 
     A row holds the results of an entry under its log index: a row per operation would cost a random write each.
@@ -251,7 +248,6 @@ class Ring(FieldsInC["Ring"]):
     def __len__(self) -> int:
         return self._held
 
-    @in_c
     def add(self, index: int, new: dict[bytes, list[Result]], tables: Tables) -> None:
         """Keep the results of the entry at `index`, and evict the oldest beyond the capacity."""
         if not new:

@@ -42,7 +42,6 @@ from raftcluster.errors import (
 )
 from raftcluster.host import Completion, Consistency
 from raftcluster.machine import ReadTables
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.request_ids import request_id
 from raftcluster.storage.ports import Entry
 from raftcluster.transport.ports import Down, Event, Links, Up
@@ -61,7 +60,7 @@ LOOK_AHEAD = round(10.0 / WHEEL_SECONDS)
 """Steps after which a call is looked at, so that one that is done does not stay until a distant deadline."""
 
 
-class Calls(FieldsInC["Calls"]):
+class Calls:
     """The callers whose commands are sent as one operation: one id, one deadline. Thread: tick thread only."""
 
     def __init__(
@@ -79,7 +78,6 @@ class Calls(FieldsInC["Calls"]):
         self.is_unresolved = False
         """An earlier call with this id timed out while a copy of it was under way, which may have been applied."""
 
-    @in_c
     def answer(self, results: list[Result] | None, error: RaftclusterError | None) -> None:
         """Pass each caller its result, or all of them the error. Only the first answer counts."""
         if self.done:
@@ -109,7 +107,7 @@ def _complete(callback: Completion, value: object, error: RaftclusterError | Non
         log.exception("a caller's callback failed")
 
 
-class Runtime(FieldsInC["Runtime"]):
+class Runtime:
     """The node's `Host`. It exists before its replica, which posts to it from its constructor on.
 
     Thread: public methods may be called from any thread unless they say otherwise.
@@ -125,6 +123,7 @@ class Runtime(FieldsInC["Runtime"]):
         self._posts: deque[Callable[[], None]] = deque()
         self._callers: set[_Box] = set()
         self._requests: deque[_Request] = deque()
+        self._soon: deque[Callable[[], None]] = deque()
         self._wheel: dict[int, list[Calls]] = {}
         """Deadline in steps of `WHEEL_SECONDS`, rounded up -> calls. Tick thread only."""
         self._wheel_step = int(time.monotonic() / WHEEL_SECONDS)
@@ -249,7 +248,7 @@ class Runtime(FieldsInC["Runtime"]):
         """Wait for something to happen, and do all that follows from it."""
         links = self._links
         self._asleep = True
-        idle = not self._posts and not self._requests
+        idle = not self._posts and not self._requests and not self._soon
         events = links.poll(self._pause() if idle else 0.0)
         self._asleep = False
         for event in events:
@@ -322,6 +321,7 @@ class Runtime(FieldsInC["Runtime"]):
 
     def _refuse_requests(self) -> None:
         """Fail what is submitted after the end. Any thread."""
+        self._run_soon()
         while True:
             try:
                 callback = self._requests.popleft()[2]
@@ -329,10 +329,20 @@ class Runtime(FieldsInC["Runtime"]):
                 return
             _complete(callback, None, self.failure or self._closed_error())
 
-    @in_c
+    def _run_soon(self) -> None:
+        for _ in range(len(self._soon)):
+            try:
+                work = self._soon.popleft()
+            except IndexError:  # After the end any thread takes them.
+                return
+            work()
+
     def _submit_requests(self) -> None:
         """Make operations of all requests. Those without an id of their own share one by machine and step of the wheel, so that
         they also share a deadline."""
+        if self._soon:
+            self._run_soon()
+            self._run_soon()  # what that has submitted
         groups: dict[tuple[str, int], list[_Request]] = {}
         for _ in range(len(self._requests)):
             request = self._requests.popleft()
@@ -349,7 +359,6 @@ class Runtime(FieldsInC["Runtime"]):
             if group:
                 self._submit(group)
 
-    @in_c
     def _submit(self, requests: list[_Request]) -> None:
         """Submit `requests` as one operation, or one by one if that is refused, to find the one at fault."""
         machine, _, _, chosen, _ = requests[0]
@@ -403,7 +412,6 @@ class Runtime(FieldsInC["Runtime"]):
 
     # ---- operations
 
-    @in_c
     def submit(
         self,
         machine: str,
@@ -419,6 +427,17 @@ class Runtime(FieldsInC["Runtime"]):
             raise Rejected(f"a machine's name and an id of {ID_BYTES} bytes are needed", subject="request")
         check_deadline(deadline)
         self._requests.append((machine, command, callback, id, time.monotonic() + deadline))
+        self._wake()
+        if self._closed:
+            self._refuse_requests()
+
+    def call_soon(self, work: Callable[[], None]) -> None:
+        """Run `work` once on the tick thread, so that what it submits is sent in that turn. Raises as `submit` does.
+
+        If the node ends first, `work` still runs, on any thread. An error that it raises stops the node.
+        """
+        self._check()
+        self._soon.append(work)
         self._wake()
         if self._closed:
             self._refuse_requests()

@@ -41,6 +41,7 @@ cdef struct Span:
     Py_ssize_t size
 
 cdef dict ORIGINALS = {}
+cdef object UNUSUAL = object()
 
 
 @cython.final
@@ -101,7 +102,6 @@ cdef new_named_tuple(type kind, tuple fields):
     return made
 
 
-include "raftcluster/codec.pxi"
 include "storage/bloom.pxi"
 include "storage/runs.pxi"
 include "storage/tables.pxi"
@@ -115,7 +115,4 @@ include "raftcluster/server/protocol.pxi"
 include "raftcluster/server/policy/batch_io.pxi"
 include "raftcluster/server/policy/protocol.pxi"
 include "raftcluster/machines/greylist/machine.pxi"
-include "raftcluster/consensus/operations.pxi"
-include "raftcluster/consensus/applier.pxi"
-include "raftcluster/consensus/runtime.pxi"
 include "raftcluster/node/activity.pxi"

@@ -3,13 +3,10 @@
 import sys
 from random import Random
 
-from raftcluster import codec
-from raftcluster.consensus import operations
 from raftcluster.errors import RaftclusterError
 from raftcluster.greylist import addresses
 from raftcluster.machines.greylist import rules
 from raftcluster.storage import runs
-from tests.native.checks import damaged
 
 chance = Random()
 
@@ -39,30 +36,7 @@ def changes():
     return [{key: chance.choice([None, b"", b"-", b"value"]) for key in keys}]
 
 
-def value(levels):
-    kind = chance.randrange(8 if levels else 5)
-    if kind > 4:
-        items = [value(levels - 1) for _ in range(chance.choice([0, 1, 1, 2, 3, 17 if levels == 1 else 2]))]
-        return items if kind > 5 else {chance.choice(["a", "b", "term", 1, b"c"]): item for item in items}
-    odd = chance.choice([None, True, False, -1, float("nan"), float("inf"), "ü", "x" * 32])
-    return [
-        odd,
-        chance.getrandbits(chance.randint(1, 64)),
-        chance.random(),
-        "text",
-        bytes(chance.choice([0, 3, 3, 256])),
-    ][kind]
-
-
-def maybe_damaged(data):
-    return [damaged(data, chance) if chance.random() < 0.4 else data]
-
-
 ARGUMENTS = {
-    operations.decode_operation: lambda: maybe_damaged(
-        codec.pack(["machine", bytes(16), 7, [value(3)] * chance.randrange(3)])
-    ),
-    operations.entry_operations: lambda: maybe_damaged(bytes(9) + codec.pack([value(0), value(2)])),
     addresses.simple_sender: sender,
     rules.network_of: client,
     rules.key_of: lambda: [chance.randbytes(chance.randrange(400))],
