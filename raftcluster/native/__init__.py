@@ -25,8 +25,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
 
+def is_turned_off() -> bool:
+    """True if the environment asks to leave the extension unused."""
+    return os.environ.get(VARIABLE, "").strip().lower() in ("off", "no", "false", "0")
+
+
 def _load() -> tuple[Any, str]:
-    if os.environ.get(VARIABLE, "").strip().lower() in ("off", "no", "false", "0"):
+    if is_turned_off():
         return None, f"off ({VARIABLE})"
     try:
         import raftcluster.native.extension as extension
@@ -41,6 +46,7 @@ def _load() -> tuple[Any, str]:
 
 EXTENSION, EXTENSION_STATE = _load()
 """The module or None, and the reason for people."""
+COST: Final = "checks take more processor time without it; install gcc and python3-dev, then raftcluster once more"
 
 
 PLAIN: Final[dict[str, Any]] = {}

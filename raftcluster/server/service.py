@@ -15,7 +15,7 @@ from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self, Unpack
 
-from raftcluster import limits, malloc
+from raftcluster import limits, malloc, native
 from raftcluster.arguments import to_address
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.host import PRODUCT
@@ -134,6 +134,8 @@ class Service:
                 serving.start()
                 starting.callback(serving.close)
             if self._listen is not None and not node.is_arbiter:
+                if native.EXTENSION is None and not native.is_turned_off():
+                    log.warning("no C extension (%s): %s", native.EXTENSION_STATE, native.COST)
                 node.greylist.preload()
                 self._wait_ready()
                 server = PolicyServer(

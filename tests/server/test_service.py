@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
+from raftcluster import native
 from tests.support.helpers import free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -20,3 +21,12 @@ def test_wait_returns_at_its_deadline_or_after_stop(tmp_path: Path) -> None:
         service.stop()
         assert service.wait(deadline=0) is True
     assert service.wait() is True
+
+
+@pytest.mark.parametrize(("variable", "is_warned"), [("", True), ("off", False)])
+def test_a_policy_server_warns_of_an_extension_that_is_missing(tmp_path, monkeypatch, caplog, variable, is_warned):
+    monkeypatch.setenv(native.VARIABLE, variable)
+    monkeypatch.setattr(native, "EXTENSION", None)
+    raftcluster.init(tmp_path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    with raftcluster.Service(tmp_path, policy="inet:127.0.0.1:0"):
+        assert ("install gcc and python3-dev" in caplog.text) == is_warned

@@ -8,13 +8,14 @@ alone. A wheel with native code mostly fits one version of Python, so such a pro
 
 `build` uses pip and the versions of all packages that are installed here. It copies the sources of a checkout (`pip install
 --editable`), so that nothing is left in it. Time stamps are fixed, so equal sources and versions give equal hashes.
-The C extension is the one that is built here, if any. Hosts with another version of Python run without it.
+The C extension is the one that is built here, if any; it serves every version of Python.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import logging
 import os
 import platform
 import re
@@ -36,6 +37,8 @@ from raftcluster.storage.directory import open_file
 
 if TYPE_CHECKING:
     from importlib.metadata import Distribution
+
+log = logging.getLogger("raftcluster.artefact")
 
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
@@ -279,6 +282,8 @@ def _copy(checkout: Path, target: Path) -> Path:
     folder, built = target / PACKAGE / "native", native.EXTENSION
     if built is not None and checksum(folder) == built.CHECKSUM:  # A host cannot notice an outdated one.
         shutil.copyfile(built.__file__, folder / Path(built.__file__).name)
+    else:
+        log.warning("this release has no C extension, since none is in use here: %s", native.COST)
     return target
 
 

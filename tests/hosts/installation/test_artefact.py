@@ -109,9 +109,10 @@ def test_python_versions_that_can_install_a_wheel(name: str, fitting: list[tuple
     assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting
 
 
-def test_an_outdated_extension_is_not_shipped(tmp_path: Path) -> None:
+def test_an_outdated_extension_is_not_shipped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     checkout = _copy(Path(__file__).parents[3], tmp_path / "checkout")
     assert len(list(checkout.rglob("*.so"))) == (native.EXTENSION is not None)
-    with (checkout / "storage" / "runs.pxi").open("a") as source:
+    with (checkout / "raftcluster" / "native" / "extension.pyx").open("a") as source:
         source.write("# changed\n")
     assert list(_copy(checkout, tmp_path / "source").rglob("*.so")) == []
+    assert "this release has no C extension" in caplog.text
