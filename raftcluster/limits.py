@@ -203,6 +203,8 @@ DNS_LOOKUPS: Final = (
 DNS_CACHE_BYTES: Final = 8_192 * KIB  # some 10,000 answers
 DNS_CACHE_SECONDS: Final = 3_600.0  # whatever the time to live: a corrected record acts within the hour
 DNS_ABSENT_SECONDS: Final = 300.0  # at most, for which a name is believed to have no record
+SPF_COMPILED_BYTES: Final = 32_768 * KIB  # the ranges of some 15,000 domains
+SPF_REPEATED: Final = 10_000  # at least: SMTP transactions that are remembered as checked twice; they take seconds
 SPF_SECONDS: Final = 20.0  # of one evaluation (RFC 7208, 4.6.4)
 # Of all records of one evaluation, because each costs time; beyond them the result is permerror:
 SPF_QUESTIONS: Final = 24  # ten terms, one of them an `mx` of ten hosts, and the client's names

@@ -373,6 +373,8 @@ class Greylist:
         if self._dns is not None and request.exemption:
             facts = self._dns.facts(request.exemption.question)
             remark = objection(facts)
+        elif self._dns is not None:
+            mail = mail._replace(pool=self._dns.pools(request.current, [mail])[0] or "")
         explanation = self._explain(mail, consistency, is_overturned=bool(remark))
         if remark:
             reason = SILENT

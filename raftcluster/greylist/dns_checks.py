@@ -10,6 +10,8 @@ has just been deferred               SPF, DNSBL  pass, not listed: it is exempt,
                                                  as a correspondent's
 ===================================  ==========  ====================================================================
 
+Where the domain's compiled records already have the result, the pool goes into the first command, and a deferral is final.
+
 Without an answer nothing changes. A pass does not exempt by default, because spam domains publish SPF records, too.
 """
 
@@ -27,8 +29,8 @@ from raftcluster.greylist.client_names import is_access_line, is_rented_host
 from raftcluster.greylist.decider import Decider, OnVerdict, seconds_until
 from raftcluster.greylist.exemptions import SPF, UNSUSPICIOUS, is_provider_record, suspicion
 from raftcluster.greylist.idn import to_ascii_domain
-from raftcluster.greylist.lookups.facts import ClientAddress, ConditionalExemption, DnsFacts, DnsQuestion
-from raftcluster.greylist.lookups.nameservers import Nameservers, client_address
+from raftcluster.greylist.lookups.facts import ClientAddress, ConditionalExemption, DnsFacts, DnsQuestion, SpfResult
+from raftcluster.greylist.lookups.nameservers import Nameservers, client_address, packed_address
 from raftcluster.greylist.lookups.service import Lookups
 from raftcluster.greylist.request import CheckRequest
 from raftcluster.greylist.verdict import Verdict
@@ -37,6 +39,7 @@ from raftcluster.machines.greylist.rules import PASS
 from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 
 DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
+_CLIENTS_KEPT: Final = 16_384
 CORRESPONDENT: Final = "correspondent"
 _PASSED: Final = Verdict(action=PASS, reason=SPF)
 
@@ -47,11 +50,26 @@ class DnsChecks:
     def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
         """`exempt` makes the verdict for a reason."""
         self.lookups, self._decider, self._exempt = lookups, decider, exempt
+        self._pool_of: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], str | None]] | None = None
+        """`_pool_after_pass` under these settings, with a cache."""
+        self._repeated = (set[int](), set[int]())
+        """Hashes of the SMTP instances that took a second command, the newer set first. If one is checked again, its first request id
+        still stands for the deferral, and it has to take the same steps."""
 
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """See `Decider.submit`."""
         if (exemption := request.exemption) is None:
-            self._decider.submit(request, partial(self.review, request, on_verdict, end), end)
+            [pool] = self.pools(request.current, [request.mail])
+            if pool:
+                request.mail = request.mail._replace(pool=pool)
+                request.renew(request.current)
+            final_under = None if pool is None else request.current.revision
+
+            def on_decided(verdict: Verdict | None, error: RaftclusterError | None) -> None:
+                review = self._review_correspondent if request.current.revision == final_under else self.review
+                review(request, on_verdict, end, verdict, error)
+
+            self._decider.submit(request, on_decided, end)
             return
 
         def on_facts(facts: DnsFacts) -> None:
@@ -64,7 +82,29 @@ class DnsChecks:
 
     def pools(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[str | None]:
         """For each mail the `pool` of its first command, or empty; None if a deferral needs `review`. Never waits."""
-        return ["" if current.settings.spf == "off" else None] * len(mails)
+        if current.settings.spf == "off":
+            return [""] * len(mails)
+        cached = self._pool_of
+        if cached is None or cached[0] != current:
+            pool_of = partial(_pool_after_pass, self.lookups.nameservers, current)
+            cached = self._pool_of = (current, lru_cache(maxsize=_CLIENTS_KEPT)(pool_of))
+        known_spf, (newer, older) = self.lookups.known_spf, self._repeated
+        pools: list[str | None] = []
+        for mail in mails:
+            pool: str | None = ""
+            try:
+                if domain := _spf_sender(mail)[1]:
+                    spf = known_spf(domain, packed_address(mail.client))
+                    if spf is None:
+                        pool = None
+                    elif spf.result == "pass":
+                        instance = hash(mail.instance)
+                        is_unusual = mail.spf_pass or instance in newer or instance in older
+                        pool = None if is_unusual else cached[1](mail.client, mail.client_name, spf)
+            except (OSError, ValueError, TypeError, AttributeError):  # The check itself rejects an invalid mail.
+                pool = None
+            pools.append(pool)
+        return pools
 
     def exemption(self, reason: str, settings: Settings, mail: Mail) -> ConditionalExemption | None:
         """The exemption of an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
@@ -88,12 +128,12 @@ class DnsChecks:
     def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
         """The question for these look-ups; None if the first of them cannot be made."""
         nameservers = self.lookups.nameservers
-        sender = _spf_sender(mail) if spf and settings.spf != "off" else ""
+        local, domain = _spf_sender(mail) if spf and settings.spf != "off" else ("", "")
         zones = settings.dnsbl_zones() if dnsbl else []
-        if not (sender and nameservers.may_ask_for(sender.rpartition("@")[2]) if spf else zones):
+        if not (domain and nameservers.may_ask_for(domain) if spf else zones):
             return None
         client = _client_to_ask_about(nameservers, mail.client)
-        return None if client is None else DnsQuestion(client, sender, mail.helo or "", zones)
+        return None if client is None else DnsQuestion(client, domain and f"{local}@{domain}", mail.helo or "", zones)
 
     def _review_correspondent(
         self,
@@ -139,7 +179,7 @@ class DnsChecks:
         has_pools = request.current.has_aliases and settings.pools
 
         def repeat(pool: str, then: OnVerdict, until: float, *, is_vouched: bool = False) -> None:
-            self._decider.submit(request.repeated(mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
+            self._repeat(request.repeated(mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
 
         def on_facts(facts: DnsFacts) -> None:
             if request.may_be_allowed and is_exempt(settings, mail, facts):
@@ -150,7 +190,7 @@ class DnsChecks:
             elif has_pools and (pool := spf_pool(mail, facts)):
                 repeat(pool, on_verdict, end)
             elif request.may_be_allowed and request.current.has_aliases and may_be_correspondent(settings, mail, facts):
-                self._decider.submit(request.repeated(mail, is_authentic=True), on_verdict, end)
+                self._repeat(request.repeated(mail, is_authentic=True), on_verdict, end)
             else:
                 on_final(deferral, None)
 
@@ -167,6 +207,15 @@ class DnsChecks:
                 repeat(pool, lambda *_: None, time.monotonic() + limits.CALL_SECONDS)
 
         self.lookups.ask(question, (end - began) * DNS_SHARE, on_facts, on_late)
+
+    def _repeat(self, repetition: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
+        """Submit the second command of a deferred mail."""
+        if repetition.instance:
+            newer = self._repeated[0]
+            newer.add(hash(repetition.instance))
+            if len(newer) >= limits.SPF_REPEATED:
+                self._repeated = (set(), newer)
+        self._decider.submit(repetition, on_verdict, end)
 
     _review = review  # The name in api.pxi.
 
@@ -209,15 +258,29 @@ def spf_pool(mail: Mail, facts: DnsFacts) -> str:
     return facts.spf.domains[0] if is_server else ""
 
 
+def _pool_after_pass(
+    nameservers: Nameservers, current: SettingsRevision, client: str, name: str | None, spf: SpfResult
+) -> str | None:
+    """See `DnsChecks.pools`. The cases are those of `review`."""
+    settings, mail, facts = current.settings, Mail(client, name, "", "", None), DnsFacts(spf)
+    if not nameservers.addresses and _client_to_ask_about(nameservers, client) is None:
+        return ""
+    if settings.dnsbl or is_exempt(settings, mail, facts):
+        return None
+    if current.has_aliases and settings.pools and (pool := spf_pool(mail, facts)):
+        return pool
+    return None if may_be_correspondent(settings, mail, facts) else ""
+
+
 @lru_cache(maxsize=4_096)
 def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress | None:
     address = client_address(client)
     return address if nameservers.may_ask_about(address) else None
 
 
-def _spf_sender(mail: Mail) -> str:
-    """The address that SPF checks (RFC 7208, 2.4), with its domain in ASCII; empty if it has no domain."""
+def _spf_sender(mail: Mail) -> tuple[str, str]:
+    """The local part and the domain, in ASCII, of the address that SPF checks (RFC 7208, 2.4); empty if it has no domain."""
     sender = mail.sender if isinstance(mail.sender, str) else mail.sender.decode("utf-8", "replace")
     local, at, domain = (f"postmaster@{mail.helo}" if sender in ("", "<>") else sender).rpartition("@")
     domain = domain.rstrip(".")
-    return f"{local}@{to_ascii_domain(domain)}" if at and "." in domain and domain[0] != "[" else ""
+    return (local, to_ascii_domain(domain)) if at and "." in domain and domain[0] != "[" else ("", "")

@@ -31,6 +31,7 @@ PROVIDER_NAMES: Final = tuple(f".{name}" for each in _FILE["providers"].values()
 """Ends of client names."""
 PROVIDER_DOMAINS: Final[tuple[str, ...]] = tuple(name for each in _FILE["providers"].values() for name in each["spf"])
 """Domains whose SPF records have the providers' address ranges."""
+_PROVIDER_RECORDS: Final = tuple(f".{each}" for each in PROVIDER_DOMAINS)
 
 
 def built_in_exemption(settings: Settings, client_name: str | None, recipient: bytes) -> str:
@@ -44,7 +45,7 @@ def built_in_exemption(settings: Settings, client_name: str | None, recipient: b
 
 def is_provider_record(domain: str) -> bool:
     """True if a provider publishes the SPF record of this name."""
-    return any(f".{domain}".endswith(f".{each}") for each in PROVIDER_DOMAINS)
+    return f".{domain}".endswith(_PROVIDER_RECORDS)
 
 
 def suspicion(client_name: str | None, client: str) -> str:

@@ -89,5 +89,6 @@ def test_leaving_out_other_networks_changes_no_result(terms: list[str], client: 
     resolver: Any = Resolver()
     whole = spftrace.Evaluator(spftrace.ZoneResolver({"x.example": zone})).evaluate(client, "a@x.example")
     assert (
-        asyncio.run(spf.evaluate(resolver, ip_address(client), "a@x.example", "")).result == asyncio.run(whole).result
+        asyncio.run(spf.evaluate(resolver, ip_address(client), "a@x.example", "", 60)).result
+        == asyncio.run(whole).result
     )

@@ -10,6 +10,7 @@ import time
 import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from ipaddress import ip_address
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -23,8 +24,11 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.greylist import exemptions
 from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.lookups import nameservers as system
+from raftcluster.greylist.lookups.facts import DnsQuestion
 from raftcluster.greylist.lookups.nameservers import VARIABLE, Nameservers
 from raftcluster.greylist.lookups.resolver import CachingResolver
+from raftcluster.greylist.lookups.service import Lookups
+from raftcluster.greylist.request import CheckRequest
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.machines.greylist.settings import Settings
@@ -515,6 +519,61 @@ def test_mail_that_passes_anyway_asks_nothing(server: NameServer, host: LocalHos
     greylist.configure({"spf": "off"})
     assert reason(greylist, sender="a@other.example") == "new"
     assert len(server.asked) == 2
+
+
+def test_a_known_pool_takes_one_command_and_no_other_thread(
+    server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.spf("shop.example", POOL)
+    assert reason(greylist, sender="first@shop.example") == "new"
+    monkeypatch.setattr(Lookups, "ask", None)
+    monkeypatch.setattr(CheckRequest, "repeated", None)
+    assert greylist.check(**MAIL).reason == greylist.check(**MAIL | {"client": "10.0.0.1"}).reason == "new"
+    host.now += DELAY
+    assert greylist.check(**MAIL | {"client": "198.51.100.1", "client_name": "unknown"}).reason == "waited"
+    assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
+
+
+@pytest.mark.parametrize("ttls", [(0, 3600), (3600, 3600), (3600, 0)], ids=str)
+def test_a_repetition_counts_once_whatever_the_cache_has(
+    server: NameServer, host: LocalHost, greylist: Greylist, ttls: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.spf("shop.example", POOL, ttl=ttls[0])
+    assert reason(greylist) == "new"
+    host.now += DELAY
+    server.spf("shop.example", POOL, ttl=ttls[1])
+    retry = MAIL | {"client": "198.51.100.1", "client_name": "unknown", "instance": "1", "deadline": 60}
+    verdict = greylist.check(**retry)
+    if not ttls[1]:
+        monkeypatch.setattr(Lookups, "known_spf", lambda *_: None)
+    assert (verdict.reason, greylist.check(**retry)) == ("waited", verdict)
+    assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(1, 1)]
+
+
+def test_compiled_records_end_with_the_first_of_their_answers(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.spf("shop.example", "include:inner.example include:last.example -all")
+    server.spf("inner.example", POOL, ttl=600)
+    server.spf("last.example", "-all")
+    assert greylist.explain(**MAIL)["spf"] == "pass"
+    server.spf("inner.example", "-all")
+    assert (greylist.explain(**MAIL)["spf"], server.asked) == ("pass", ["shop.example", "inner.example"])
+    earlier = time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: earlier() + 600)
+    assert (greylist.explain(**MAIL)["spf"], server.asked[2:]) == ("fail", ["inner.example", "last.example"])
+
+
+def test_compiled_records_are_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SPF_COMPILED_BYTES", 4_000)
+    client, domains = ip_address(MAIL["client"]), [f"{each}.example" for each in "abcde"]
+    facts: SimpleQueue[Any] = SimpleQueue()
+    with closing(Lookups(Nameservers.of(server.address))) as lookups:
+        for domain in domains:
+            server.spf(domain, POOL)
+            lookups.ask(DnsQuestion(client, f"a@{domain}", "", ()), 60, facts.put)
+            assert facts.get(timeout=60).spf.result == "pass"
+        assert [each for each in domains if lookups.known_spf(each, client.packed)] == domains[-2:]
 
 
 @pytest.mark.parametrize(("ttl", "questions"), [(0, 2), (3600, 1)])

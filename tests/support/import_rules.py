@@ -90,8 +90,9 @@ OWNERS = {
     " raftcluster.server.policy.batch_io raftcluster.server.policy.listeners raftcluster.server.policy.poller"
     " raftcluster.greylist.lookups.resolver"
     " raftcluster.greylist.lookups.spf",  # only to convert addresses
-    "_socket": "raftcluster.greylist.lists.networks raftcluster.greylist.lookups.wire",
-    "spftrace": "raftcluster.greylist.lookups.spf",
+    "_socket": "raftcluster.greylist.lists.networks raftcluster.greylist.lookups.wire"
+    " raftcluster.greylist.lookups.nameservers",
+    "spftrace": "raftcluster.greylist.lookups.spf raftcluster.greylist.lookups.spf_compiler",
     "ssl": "raftcluster.transport.tls",
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",
 }

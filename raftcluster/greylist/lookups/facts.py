@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
@@ -37,6 +38,21 @@ class SpfResult(NamedTuple):
     """The way in which the record names a client that passes. Empty if it might let any client pass, as `+all` does."""
     domains: tuple[str, ...] = ()
     """The records that lead to that name: the sender's domain, then those that it includes."""
+
+
+class CompiledSpf(NamedTuple):
+    """A domain's results for the clients of one IP version."""
+
+    starts: list[bytes]
+    """Packed addresses in order. Each begins a range that ends before the next."""
+    results: list[SpfResult | None]
+    """Of each range; None where the compiled terms do not decide."""
+    is_complete: bool
+    """False if further answers would let more terms be compiled."""
+
+    def result(self, client: bytes) -> SpfResult | None:
+        """The result for a packed address."""
+        return self.results[bisect_right(self.starts, client) - 1]
 
 
 @dataclass(slots=True)

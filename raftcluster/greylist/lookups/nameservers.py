@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from _socket import AF_INET, AF_INET6, inet_pton
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -19,6 +20,7 @@ RESOLV_CONF: Final = "/etc/resolv.conf"
 
 Server = tuple[str, int]
 
+_MAPPED: Final = bytes(10) + b"\xff\xff"
 _RESERVED: Final = re.compile(
     r"(^|\.)(example(\.com|\.net|\.org)?|test|invalid|localhost|localdomain|local|internal|onion|alt|home\.arpa)\.?$",
     re.IGNORECASE,
@@ -66,6 +68,11 @@ def client_address(client: str) -> ClientAddress:
     """A valid address without its zone; an IPv4 address mapped into IPv6 is IPv4."""
     address = ip_address(client.partition("%")[0])
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+def packed_address(client: str) -> bytes:
+    """`client_address(client).packed`, cheaply. Raises `OSError` or `ValueError` for any other text, and with a zone."""
+    return inet_pton(AF_INET6, client).removeprefix(_MAPPED) if ":" in client else inet_pton(AF_INET, client)
 
 
 @lru_cache(maxsize=1)

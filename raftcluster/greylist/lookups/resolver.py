@@ -6,16 +6,27 @@ import asyncio
 import os
 import socket
 import time
-from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import suppress
+from typing import NamedTuple
 
 from raftcluster import limits
+from raftcluster.greylist.lookups.cache import Cache
 from raftcluster.greylist.lookups.nameservers import Nameservers, Server
 from raftcluster.greylist.lookups.wire import DnsAnswer, is_truncated, to_answer, to_question
 
 Texts = list[str] | None
 """Records as text: empty if there are none, None without a usable answer."""
+
+
+Key = tuple[str, str]
+"""A name in lower case without a final dot, and a kind of record."""
+
+
+class CachedAnswer(NamedTuple):
+    """Records, and the moment of `time.monotonic()` at which they expire."""
+
+    texts: Texts
+    expires: float
 
 
 class CachingResolver:
@@ -24,36 +35,36 @@ class CachingResolver:
     def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None] = lambda: None) -> None:
         """`on_failure` is called when the preferred server has not answered, which may be the fault of the name."""
         self.nameservers, self._on_failure = nameservers, on_failure
-        self._cache: OrderedDict[tuple[str, str], tuple[float, Texts]] = OrderedDict()
-        self._cached_bytes = 0
-        self._pending: dict[tuple[str, str], asyncio.Task[Texts]] = {}
+        self._cache: Cache[Key, CachedAnswer] = Cache(limits.DNS_CACHE_BYTES)
+        self._pending: dict[Key, asyncio.Task[CachedAnswer]] = {}
         self._preferred: Server | None = None
         """The server that has answered last."""
 
     async def query(self, name: str, kind: str) -> Texts:
         """The records of the kind A, AAAA, MX, PTR or TXT."""
         key = (name.lower().rstrip("."), kind)
-        expires, texts = self._cache.get(key, (0.0, None))
-        if time.monotonic() < expires:
-            self._cache.move_to_end(key)
-            return texts
+        return (self.cached(key) or await self.fetch(key)).texts
+
+    def cached(self, key: Key) -> CachedAnswer | None:
+        """The answer, if the cache has it."""
+        if (answer := self._cache.get(key)) is not None:
+            self._cache.touch(key)
+        return answer
+
+    def fetch(self, key: Key) -> asyncio.Future[CachedAnswer]:
+        """Ask the name servers, and fill the cache."""
         if key not in self._pending:
             self._pending[key] = asyncio.create_task(self._fetch(key))
-        return await asyncio.shield(self._pending[key])
+        return asyncio.shield(self._pending[key])
 
-    async def _fetch(self, key: tuple[str, str]) -> Texts:
+    async def _fetch(self, key: Key) -> CachedAnswer:
         try:
             texts, lifetime = await self.ask(*key) or (None, limits.DNS_QUERY_SECONDS)
         finally:
             del self._pending[key]
-        if key in self._cache:
-            self._cached_bytes -= _size(self._cache.pop(key)[1])
-        self._cache[key] = (time.monotonic() + lifetime, texts)
-        self._cached_bytes += _size(texts)
-        while self._cached_bytes > limits.DNS_CACHE_BYTES:
-            _, (_, oldest) = self._cache.popitem(last=False)
-            self._cached_bytes -= _size(oldest)
-        return texts
+        answer = CachedAnswer(texts, time.monotonic() + lifetime)
+        self._cache.put(key, answer, answer.expires, _size(texts))
+        return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
         """The first answer of any server, past the cache. The next server is asked as soon as one fails or is slow."""
@@ -96,27 +107,40 @@ async def _first_answer(servers: list[Server], question: bytes) -> tuple[Server,
 
 async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswer | None:
     """One server's answer; None if it gives none in time. Each question has a port of its own, against forged answers."""
-    loop, family = asyncio.get_running_loop(), socket.AF_INET6 if ":" in server[0] else socket.AF_INET
-
-    def repeat() -> None:
-        with suppress(OSError):
-            udp.send(question)
-
-    repetition = loop.call_later(deadline / 3, repeat)
+    end = time.monotonic() + deadline
     try:
-        async with asyncio.timeout(deadline):
-            with socket.socket(family, socket.SOCK_DGRAM) as udp:
-                udp.setblocking(False)
-                udp.connect(server)
+        with socket.socket(socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM) as udp:
+            udp.setblocking(False)
+            udp.connect(server)
+            for seconds in deadline / 3, deadline * 2 / 3:
                 udp.send(question)
-                message = await loop.sock_recv(udp, 65_535)
-            if is_truncated(message):
+                if await _is_readable(udp.fileno(), seconds):
+                    break
+            message = udp.recv(65_535)
+        if is_truncated(message):
+            async with asyncio.timeout(end - time.monotonic()):
                 message = await _exchange_by_tcp(server, question)
     except (OSError, EOFError):
         return None
-    finally:
-        repetition.cancel()
     return to_answer(question, message)
+
+
+async def _is_readable(descriptor: int, seconds: float) -> bool:
+    """Wait for a datagram or an error. Cheaper than `loop.sock_recv` under `asyncio.timeout`."""
+    loop = asyncio.get_running_loop()
+    outcome: asyncio.Future[bool] = loop.create_future()
+
+    def finish(is_readable: bool) -> None:
+        if not outcome.done():
+            outcome.set_result(is_readable)
+
+    loop.add_reader(descriptor, finish, True)
+    timer = loop.call_later(seconds, finish, False)
+    try:
+        return await outcome
+    finally:
+        timer.cancel()
+        loop.remove_reader(descriptor)
 
 
 async def _exchange_by_tcp(server: Server, question: bytes) -> bytes:

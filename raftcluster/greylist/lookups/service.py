@@ -1,7 +1,7 @@
 """The look-ups of a node, on a thread of their own that starts with the first one.
 
 A check waits for a limited time and then goes on with the facts that have arrived. The look-up continues and fills the cache. While
-`probes` finds the name servers silent, checks wait only for the cache.
+`probes` finds the name servers silent, checks wait only for the cache. Compiled SPF records are read on the caller's thread.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable, Sequence
 
 from raftcluster import limits
-from raftcluster.aio import LoopThread
+from raftcluster.aio import LoopThread, Mailbox
 from raftcluster.errors import Unavailable
 from raftcluster.greylist.lookups import blocklists
-from raftcluster.greylist.lookups.facts import DnsFacts, DnsQuestion, SpfResult
+from raftcluster.greylist.lookups.cache import Cache
+from raftcluster.greylist.lookups.facts import CompiledSpf, DnsFacts, DnsQuestion, SpfResult
 from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.greylist.lookups.probes import Probes
 from raftcluster.greylist.lookups.resolver import CachingResolver
@@ -33,6 +34,10 @@ class Lookups:
         self.nameservers = nameservers
         self._lock = threading.Lock()
         self._thread: LoopThread | None = None
+        self._questions: Mailbox | None = None
+        self._work: set[asyncio.Task[None]] = set()
+        self._compiled: Cache[tuple[str, int], CompiledSpf] = Cache(limits.SPF_COMPILED_BYTES)
+        """By domain, and by the length of the clients' packed addresses."""
         self._is_closed = False
         self._places = threading.Semaphore(limits.DNS_LOOKUPS)
         self._places_after_deferral = threading.Semaphore(limits.DNS_LOOKUPS)
@@ -44,15 +49,23 @@ class Lookups:
 
     def load_spf(self) -> None:
         """Import the library for SPF now, not at the first look-up."""
-        from raftcluster.greylist.lookups import spf  # noqa: F401
+        from raftcluster.greylist.lookups import spf_compiler  # noqa: F401
+
+    def known_spf(self, domain: str, client: bytes) -> SpfResult | None:
+        """The result for a packed address, if the domain's compiled records have it."""
+        compiled = self._compiled.get((domain, len(client)))
+        return None if compiled is None else compiled.result(client)
 
     def ask(self, question: DnsQuestion, deadline: float, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
         """Call `on_facts` exactly once, within `deadline` seconds. If answers were missing then, `on_late` gets them afterwards."""
+        if not question.zones and (spf := self.known_spf(question.sender.rpartition("@")[2], question.client.packed)):
+            on_facts(DnsFacts(spf))
+            return
         places = self._places if on_late is None else self._places_after_deferral
         with self._lock:
             if self._is_usable() and places.acquire(blocking=False):
-                work = self._answer(question, places, time.monotonic() + deadline, on_facts, on_late)
-                asyncio.run_coroutine_threadsafe(work, self._started().loop)
+                self._questions = self._questions or Mailbox(self._started().loop, self._begin)
+                self._questions.put(question, places, time.monotonic() + deadline, on_facts, on_late)
                 return
         on_facts(DnsFacts())
 
@@ -108,29 +121,40 @@ class Lookups:
 
     # --- loop thread
 
-    async def _answer(
+    def _begin(
         self, question: DnsQuestion, places: threading.Semaphore, end: float, on_facts: OnFacts, on_late: OnFacts | None
     ) -> None:
-        facts = DnsFacts(SpfResult("temperror" if question.sender else ""))
-        work = asyncio.create_task(self._collect(question, facts))
-        work.add_done_callback(lambda _: places.release())
-        try:
-            longest = limits.DNS_SILENT_WAIT_SECONDS if self._probes.silence else limits.DNS_WAIT_SECONDS
-            await asyncio.wait([work], timeout=min(longest, end - time.monotonic()))
-        finally:
-            on_facts(DnsFacts(facts.spf, facts.listed_by))
-        if not work.done():
+        facts, is_late = DnsFacts(SpfResult("temperror" if question.sender else "")), False
+
+        def on_overdue() -> None:
+            nonlocal is_late
+            is_late = True
             self._probes.test_servers()
-            await work
-            if on_late is not None:
+            on_facts(DnsFacts(facts.spf, facts.listed_by))
+
+        def on_done(work: asyncio.Task[None]) -> None:
+            self._work.remove(work)
+            places.release()
+            timer.cancel()
+            if not is_late:
+                on_facts(facts)
+            elif on_late is not None and not work.cancelled():
                 on_late(facts)
+
+        longest = limits.DNS_SILENT_WAIT_SECONDS if self._probes.silence else limits.DNS_WAIT_SECONDS
+        loop = asyncio.get_running_loop()
+        work = loop.create_task(self._collect(question, facts))
+        self._work.add(work)
+        work.add_done_callback(on_done)
+        timer = loop.call_later(min(longest, end - time.monotonic()), on_overdue)
 
     async def _collect(self, question: DnsQuestion, facts: DnsFacts) -> None:
         async def ask_spf() -> None:
-            from raftcluster.greylist.lookups import spf
-
-            if question.sender:
-                facts.spf = await spf.evaluate(self._resolver, question.client, question.sender, question.helo)
+            try:
+                if question.sender:
+                    facts.spf = await self._spf(question)
+            except Exception as error:  # noqa: BLE001 (the records are a sender's, and must not end the other look-ups)
+                log.warning("a DNS look-up failed: %.200a", error)
 
         async def ask_dnsbl(zone: str) -> None:
             addresses = await self._resolver.query(f"{blocklists.entry_of(question.client)}.{zone}", "A") or []
@@ -138,6 +162,19 @@ class Lookups:
             if blocklists.is_listing(addresses):
                 facts.listed_by = blocklists.without_keys(zone)
 
-        for error in await asyncio.gather(ask_spf(), *map(ask_dnsbl, question.zones), return_exceptions=True):
-            if isinstance(error, Exception):  # The records are a sender's, and must not leave a check unanswered.
-                log.warning("a DNS look-up failed: %.200a", error)
+        await (asyncio.gather(ask_spf(), *map(ask_dnsbl, question.zones)) if question.zones else ask_spf())
+
+    async def _spf(self, question: DnsQuestion) -> SpfResult:
+        """Compile the domain's records as far as the client needs them; evaluate them if that does not decide."""
+        from raftcluster.greylist.lookups import spf, spf_compiler
+
+        client, sender, helo, _ = question
+        domain, packed = sender.rpartition("@")[2], client.packed
+        key, compiler = (domain, len(packed)), spf_compiler.Compiler(self._resolver, client)
+        compiled = self._compiled.get(key)
+        if compiled is None or not (compiled.is_complete or compiled.result(packed)):
+            compiled = await compiler.compile(domain)
+            self._compiled.put(key, compiled, compiler.expires, compiler.size() + len(domain))
+        return compiled.result(packed) or await spf.evaluate(
+            compiler, client, sender, helo, compiler.end - time.monotonic()
+        )

@@ -12,14 +12,14 @@ import re
 import socket
 from contextlib import suppress
 from ipaddress import ip_network
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Protocol
 
 import spftrace
 
 from raftcluster import limits
 from raftcluster.errors import Unavailable
 from raftcluster.greylist.lookups.facts import ClientAddress, SpfResult
-from raftcluster.greylist.lookups.resolver import CachingResolver
+from raftcluster.greylist.lookups.resolver import Texts
 
 WIDEST: Final = {4: 13, 6: 32}
 """IP version -> prefix length of the widest range that is taken for one sender's."""
@@ -30,56 +30,48 @@ _LOCAL_PART_BYTES: Final = 64  # RFC 5321, 4.5.3.1.1
 _LABELS: Final = re.compile(r"(?:[!-\-/-~]{1,63}(?:\.|\Z))*")
 _MACRO_OF_CLIENT: Final = re.compile(r"%\{[hls]", re.IGNORECASE)
 _UNKNOWN: Final = "unknown"
-_NETWORK: Final = re.compile(r"[-+~?]?ip([46]):([0-9a-f.:]{2,45})(?:/(0|[1-9][0-9]{0,2}))?")
-_FAMILIES: Final = {"4": socket.AF_INET, "6": socket.AF_INET6}
+_NETWORK: Final = re.compile(r"([-+~?]?)ip([46]):([0-9a-f.:]{2,45})(?:/(0|[1-9][0-9]{0,2}))?")
 
 
-class _Transport(spftrace.BaseResolver):
-    """The answers for one evaluation, without the parts that cannot change its result."""
+class Resolver(Protocol):
+    """The source of an evaluation's answers."""
 
-    def __init__(self, resolver: CachingResolver, client: ClientAddress) -> None:
-        self._resolver, self._client, self._number = resolver, client, int(client)
-        self._terms = self._macros = self._networks = self._bytes = 0
+    async def query(self, name: str, kind: str) -> Texts:
+        """See `CachingResolver.query`."""
 
-    async def _lookup(self, name: str, rtype: str) -> tuple[str, list[str]]:
-        texts = await self._resolver.query(name, rtype)
-        if texts is None:
-            return "SERVFAIL", []
-        if rtype == "TXT":
-            self._networks += len(texts) + sum(map(len, texts)) // 200
-            return "NOERROR", [self._shortened(each) for each in _spf_records(texts)[:2]]
-        if rtype == "PTR":
-            return "NOERROR", texts[: limits.SPF_CLIENT_NAMES]
-        self._networks += "".join(texts).count(".") if rtype == "MX" else len(texts)
-        self._check_limits()
-        if rtype == "MX" or not texts:
-            return "NOERROR", texts
-        # If a network around any of the addresses has the client, then so has that around the nearest.
-        family = _FAMILIES["4" if rtype == "A" else "6"]
-        return "NOERROR", [min(texts, key=lambda each: int.from_bytes(socket.inet_pton(family, each)) ^ self._number)]
 
-    def _shortened(self, record: str) -> str:
-        self._networks += record.count(" ")
-        self._check_limits()
-        terms = [each for each in record.split(" ") if each and not self._is_other_network(each)]
-        record = " ".join(terms)
-        self._terms += len(terms)
-        self._macros += record.count("%")
-        self._bytes += len(record)
-        self._check_limits()
-        return record
+class Network(NamedTuple):
+    """A valid term `ip4` or `ip6`."""
 
-    def _is_other_network(self, term: str) -> bool:
-        """True for a valid term `ip4` or `ip6` that does not have the client."""
-        if found := _NETWORK.fullmatch(term.lower()):
-            with suppress(OSError):
-                address = socket.inet_pton(_FAMILIES[found[1]], found[2])
-                bits = 8 * len(address)
-                if (free := bits - int(found[3] or bits)) >= 0:
-                    return bits != self._client.max_prefixlen or bool((int.from_bytes(address) ^ self._number) >> free)
-        return False
+    qualifier: str
+    bits: int
+    address: int
+    prefix: int
 
-    def _check_limits(self) -> None:
+
+class Budget:
+    """The limits for all records of one evaluation together. Beyond them the methods raise `SpfPermError`."""
+
+    def __init__(self) -> None:
+        self._networks = self._terms = self._macros = self._bytes = 0
+
+    def add_answer(self, kind: str, texts: list[str]) -> None:
+        """Count the records of an answer."""
+        if kind == "TXT":
+            self._networks += len(texts) + sum(map(len, texts)) // 200  # An SPF record among them brings the test.
+        else:
+            self.add(networks="".join(texts).count(".") if kind == "MX" else len(texts))
+
+    def add_terms(self, record: str) -> None:
+        """Count a record that the library has to parse."""
+        self.add(terms=record.count(" ") + 1, macros=record.count("%"), size=len(record))
+
+    def add(self, *, networks: int = 0, terms: int = 0, macros: int = 0, size: int = 0) -> None:
+        """Count these."""
+        self._networks += networks
+        self._terms += terms
+        self._macros += macros
+        self._bytes += size
         if (
             self._networks > limits.SPF_NETWORKS
             or self._terms > limits.SPF_TERMS
@@ -89,13 +81,71 @@ class _Transport(spftrace.BaseResolver):
             raise spftrace.SpfPermError("the records are too large")
 
 
+class _Transport(spftrace.BaseResolver):
+    """The answers for one evaluation, without the parts that cannot change its result."""
+
+    def __init__(self, resolver: Resolver, client: ClientAddress) -> None:
+        self._resolver, self._bits, self._client = resolver, client.max_prefixlen, int(client)
+        self._budget = Budget()
+
+    async def _lookup(self, name: str, rtype: str) -> tuple[str, list[str]]:
+        texts = await self._resolver.query(name, rtype)
+        if texts is None:
+            return "SERVFAIL", []
+        if rtype == "PTR":
+            return "NOERROR", texts[: limits.SPF_CLIENT_NAMES]
+        self._budget.add_answer(rtype, texts)
+        if rtype == "TXT":
+            return "NOERROR", [self._shortened(each) for each in records_among(texts)[:2]]
+        if rtype == "MX" or not texts:
+            return "NOERROR", texts
+        # If a network around any of the addresses has the client, then so has that around the nearest.
+        return "NOERROR", [min(texts, key=lambda each: number_of(each) ^ self._client)]
+
+    def _shortened(self, record: str) -> str:
+        self._budget.add(networks=record.count(" "))
+        record = " ".join(each for each in record.split(" ") if each and not self._is_other_network(each))
+        self._budget.add_terms(record)
+        return record
+
+    def _is_other_network(self, term: str) -> bool:
+        """True for a valid term `ip4` or `ip6` that does not have the client."""
+        if (network := network_of(term)) is None:
+            return False
+        return network.bits != self._bits or bool((network.address ^ self._client) >> (network.bits - network.prefix))
+
+
 class _Evaluator(spftrace.Evaluator):
     async def check_host(self, ip: Any, domain: str, sender: str, helo: str, use_exp: bool = False) -> Any:
         """Without the explanation of a failure: nobody reads it, and its server may be slow."""
         return await super().check_host(ip, domain, sender, helo, use_exp=False)
 
 
-def _spf_records(texts: list[str]) -> list[str]:
+def network_of(term: str) -> Network | None:
+    """None for any other term."""
+    if found := _NETWORK.fullmatch(term.lower()):
+        qualifier, version, address, prefix = found.groups()
+        family, bits = (socket.AF_INET, 32) if version == "4" else (socket.AF_INET6, 128)
+        with suppress(OSError):
+            if (length := int(prefix or bits)) <= bits:
+                return Network(qualifier or "+", bits, int.from_bytes(socket.inet_pton(family, address)), length)
+    return None
+
+
+def number_of(address: str) -> int:
+    """A valid address of either version as a number."""
+    return int.from_bytes(socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address))
+
+
+def named_pass(version: int, prefix: int, domains: tuple[str, ...]) -> SpfResult:
+    """The result for a client in a network that the last of the domains permits."""
+    if prefix < WIDEST[version]:
+        return SpfResult("pass")
+    return SpfResult("pass", "range" if prefix <= NARROWEST[version] else "host", domains)
+
+
+def records_among(texts: list[str]) -> list[str]:
+    """The SPF records among those of the kind TXT."""
     return [each for each in texts if each[:7].lower() in ("v=spf1", "v=spf1 ")]
 
 
@@ -104,7 +154,7 @@ def _for_macros(text: str, longest: int) -> str:
     return text if len(text) <= longest and _LABELS.fullmatch(text) else _UNKNOWN
 
 
-async def evaluate(resolver: CachingResolver, client: ClientAddress, sender: str, helo: str) -> SpfResult:
+async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo: str, seconds: float) -> SpfResult:
     """Check a client against the record of the sender's domain.
 
     A local part or HELO that fits no domain name is replaced, not exempt: most records do not look at either, and must still expose a
@@ -113,9 +163,7 @@ async def evaluate(resolver: CachingResolver, client: ClientAddress, sender: str
     local, _, domain = sender.rpartition("@")
     names = _for_macros(local, _LOCAL_PART_BYTES), _for_macros(helo, limits.NAME_BYTES)
     # The library counts each host of an `mx` without an address of the client's version as a void look-up, where the RFC counts terms.
-    bounds = spftrace.Limits(
-        time_limit=limits.SPF_SECONDS, max_queries=limits.SPF_QUESTIONS, max_void=limits.SPF_QUESTIONS
-    )
+    bounds = spftrace.Limits(time_limit=seconds, max_queries=limits.SPF_QUESTIONS, max_void=limits.SPF_QUESTIONS)
     evaluator = _Evaluator(_Transport(resolver, client), bounds)
     found = await evaluator.evaluate(str(client), f"{names[0]}@{domain}", names[1])
     events = found.trace.events
@@ -129,17 +177,17 @@ async def evaluate(resolver: CachingResolver, client: ClientAddress, sender: str
     term = match.data
     prefix = term[f"cidr{client.version}"]
     prefix = client.max_prefixlen if prefix is None else prefix
-    if term["mechanism"] not in ("ip4", "ip6", "a", "mx") or prefix < WIDEST[client.version]:
+    if term["mechanism"] not in ("ip4", "ip6", "a", "mx"):
         return SpfResult("pass")
     records = {each.depth: each.data["domain"].lower().rstrip(".") for each in events if each.kind == "check_start"}
     terms = dict(expansions)
     if "%" in term["raw"] or any("%" in terms[depth] for depth in range(match.depth)):
         return SpfResult("pass")  # With a macro the domain's name server can answer for whichever client asks.
     domains = tuple(records[depth] for depth in range(match.depth + 1))
-    return SpfResult("pass", "range" if prefix <= NARROWEST[client.version] else "host", domains)
+    return named_pass(client.version, prefix, domains)
 
 
-async def ranges(resolver: CachingResolver, domain: str) -> list[str]:
+async def ranges(resolver: Resolver, domain: str) -> list[str]:
     """The networks that a domain's record, and those that it includes, permit by `ip4` and `ip6`. Raises `Unavailable`.
 
     Terms after a prohibition are left out, because it may overlap them.
@@ -162,12 +210,12 @@ async def ranges(resolver: CachingResolver, domain: str) -> list[str]:
     return sorted(found)
 
 
-async def _terms(resolver: CachingResolver, name: str) -> list[spftrace.Term]:
+async def _terms(resolver: Resolver, name: str) -> list[spftrace.Term]:
     """The terms of a record in the order of their evaluation. Raises `Unavailable`."""
     texts = await resolver.query(name, "TXT")
     if texts is None:
         raise Unavailable(f"no name server answered for {name}", subject=name)
-    records = _spf_records(texts)
+    records = records_among(texts)
     if len(records) != 1:
         raise Unavailable(f"{name} has {len(records) or 'no'} SPF records", subject=name)
     try:

@@ -6,10 +6,13 @@ import asyncio
 import struct
 from collections.abc import Iterable
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Final
 
 from raftcluster import limits
 from raftcluster.greylist.lookups import spf, wire
+from raftcluster.greylist.lookups.nameservers import Nameservers
+from raftcluster.greylist.lookups.resolver import CachingResolver
+from raftcluster.greylist.lookups.spf_compiler import Compiler
 from tests.fuzz import bounds
 from tests.fuzz.source import Source
 
@@ -31,10 +34,11 @@ def seeds() -> Iterable[bytes]:
     yield b"\0\0\0\1" + b"\xc0\x0c" * 9
 
 
-class Domain:
+class Domain(CachingResolver):
     """A name server that has the same records for every name."""
 
     def __init__(self, source: Source) -> None:
+        super().__init__(Nameservers(()))
         count, name = source.byte() + 1, source.choice((b"\1x\7example\0", LONG_NAME, b"\xc0\x0c"))
         self._damage = source.take(40) if source.flag() else b""
         terms = ["v=spf1"]
@@ -53,15 +57,14 @@ class Domain:
         }
         self._answers = {kind: (len(each), _section(kind, each)) for kind, each in records.items()}
 
-    async def query(self, name: str, kind: str) -> list[str] | None:
+    async def ask(self, name: str, kind: str) -> wire.DnsAnswer | None:
         try:
             question = wire.to_question(b"id", name, kind)
         except ValueError:
-            return []
+            return wire.DnsAnswer([], 60)
         count, section = self._answers[kind]
         head = b"id" + struct.pack(">HHHHH", 0x8180, 1, count, 0, 0) + question[12:-11]
-        answer = wire.to_answer(question, head + self._damage + section)
-        return None if answer is None else answer.texts
+        return wire.to_answer(question, head + self._damage + section)
 
 
 def _section(kind: str, records: list[bytes]) -> bytes:
@@ -72,11 +75,14 @@ def _section(kind: str, records: list[bytes]) -> bytes:
 def run(data: bytes) -> None:
     source = Source(data)
     client = ip_address(source.choice(("192.0.2.7", "2001:db8::7")))
-    domain: Any = Domain(source)
+    domain = Domain(source)
 
     def evaluate(_: bytes) -> None:
-        found = runner.run(spf.evaluate(domain, client, "a-" * 31 + "a@x.example", "+." * 126 + "a"))
+        compiler = Compiler(domain, client)
+        compiled = runner.run(compiler.compile("x.example"))
+        found = runner.run(spf.evaluate(compiler, client, "a-" * 31 + "a@x.example", "+." * 126 + "a", 60))
         assert found.result in RESULTS
+        assert compiled.result(client.packed) in (found, None)
 
     with asyncio.Runner() as runner:
         bounds.counted(evaluate, data, bounds.MAIL_CALLS)

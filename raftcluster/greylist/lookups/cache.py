@@ -1,0 +1,36 @@
+"""A cache of bounded memory whose entries expire."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from typing import Generic, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Cache(Generic[K, V]):
+    """Thread: one, but any may call `get`."""
+
+    def __init__(self, most_bytes: int) -> None:
+        self._entries: OrderedDict[K, tuple[float, V, int]] = OrderedDict()
+        self._free = most_bytes
+
+    def get(self, key: K) -> V | None:
+        """The value, unless it has expired."""
+        entry = self._entries.get(key)
+        return entry[1] if entry is not None and time.monotonic() < entry[0] else None
+
+    def put(self, key: K, value: V, expires: float, size: int) -> None:
+        """Keep a value of about `size` bytes until a moment of `time.monotonic()`, at the cost of the oldest ones."""
+        if (old := self._entries.pop(key, None)) is not None:
+            self._free += old[2]
+        self._entries[key] = (expires, value, size)
+        self._free -= size
+        while self._free < 0:
+            self._free += self._entries.popitem(last=False)[1][2]
+
+    def touch(self, key: K) -> None:
+        """Make an entry the newest."""
+        self._entries.move_to_end(key)
