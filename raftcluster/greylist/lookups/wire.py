@@ -1,7 +1,8 @@
 """A stub resolver's questions and answers as bytes (RFC 1035, section 4). Pure.
 
-A sender's domain writes the answers. dnspython builds objects for all that one contains, without a limit on the work; this reader takes only
-what SPF and block lists need, and counts its steps. The tests compare the two.
+A sender's domain writes the answers. dnspython and pycares build objects for all that one contains, without a limit on the work, and
+pycares withholds the lifetime of an absence. This reader takes only what SPF and block lists need, and counts its steps. The tests compare
+it with dnspython.
 """
 
 from __future__ import annotations
