@@ -43,6 +43,18 @@ def pack(value: Value) -> bytes:
     return packed
 
 
+def pack_each(values: Iterable[Value]) -> list[bytes]:
+    """`pack` of each value, at less cost for many small ones."""
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(use_bin_type=True)
+    packed = list(map(packer.pack, values))
+    if sum(map(len, packed)) <= PACKER_BYTES:
+        _idle_packers.append(packer)
+    return packed
+
+
 def unpack(
     data: bytes | bytearray | memoryview, *, limit_bytes: int = limits.FRAME_BYTES, items: int | None = None
 ) -> Value:

@@ -47,13 +47,14 @@ ADDITIONS: Final[Mapping[str, Sequence[str]]] = {
         "greylist setting known_senders",
         *(f"greylist choice known_senders {choice}" for choice in ("address", "domain", "none")),
     ],
+    "raftcluster.id-per-command": ["engine rule id-per-command"],
     "raftcluster.migrations": [],  # each migration is a feature of its own: see `migration`
     "raftcluster.rename-member": ["cluster command name"],
     "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
 }
 """Feature -> its additions, each a category and a name. A feature that was released never changes."""
 
-BY_DEFAULT: Final = ("raftcluster.greylist-senders",)
+BY_DEFAULT: Final = ("raftcluster.greylist-senders", "raftcluster.id-per-command")
 """The features that are enabled without a request, as soon as all members support them."""
 
 FEATURE_OF: Final = {addition: feature for feature, additions in ADDITIONS.items() for addition in additions}

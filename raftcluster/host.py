@@ -148,21 +148,17 @@ class Gathering:
         self._missing, self._callback = count, callback
         self._lock = threading.Lock()
 
-    def put(self, positions: Sequence[int], values: list[Value], errors: Errors) -> None:
-        """Take the results of the commands at `positions`, which ascend. The keys of `errors` count within this part."""
+    def put(self, start: int, values: list[Value], errors: Errors) -> None:
+        """Take the results of the commands from position `start` on. The keys of `errors` count from there."""
         with self._lock:
-            if positions[-1] - positions[0] + 1 == len(positions):
-                self._values[positions[0] : positions[-1] + 1] = values
-            else:
-                for at, value in zip(positions, values, strict=True):
-                    self._values[at] = value
+            self._values[start : start + len(values)] = values
             for at, error in errors.items():
-                self._errors[positions[at]] = error
-            self._missing -= len(positions)
+                self._errors[start + at] = error
+            self._missing -= len(values)
             if self._missing:
                 return
         self._callback(self._values, self._errors)
 
     def put_one(self, at: int, value: Value, error: RaftclusterError | None) -> None:
         """Take the result of the command at position `at`."""
-        self.put((at,), [value], {} if error is None else {0: error})
+        self.put(at, [value], {} if error is None else {0: error})

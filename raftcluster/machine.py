@@ -76,7 +76,8 @@ class StateMachine(Protocol):
 
 ApplyMany = Callable[[list[Value], int, Tables, int], list[bytes]]
 """`apply_many(commands, start, tables, time)`, which a built-in machine may have: the results of a run of `commands[start:]`, exactly
-as `apply` would give them one by one. It stops before a command that it leaves to `apply`, and has changed nothing for that one."""
+as `apply` would give them one by one. It stops before a command that it leaves to `apply`, and has changed nothing for that one.
+Whatever it raises stops the node, since its writes cannot be undone."""
 
 
 @runtime_checkable

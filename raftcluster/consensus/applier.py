@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from raftcluster import failpoints, limits
 from raftcluster.codec import Value, is_readable, pack
 from raftcluster.consensus import operations
-from raftcluster.consensus.operations import DONE, Operation, Result, Ring
+from raftcluster.consensus.operations import DONE, ID_BYTES, Operation, Result, Ring, split_ids
 from raftcluster.errors import DataVersion, Rejected, StorageFailed, StorageRefusal
 from raftcluster.feature_gate import FeatureGate, GatedMachine
 from raftcluster.machine import ApplyMany, ReadTables, StateMachine, Tables
@@ -35,9 +35,13 @@ class Applier:
         self.stamp = stamp
         """Greatest stamp applied, in milliseconds of cluster time. Invariant: never decreases."""
         self.use(machines)
+        self._gate = FeatureGate(self._readers.get("cluster"))
         for machine in machines:
             if isinstance(machine, GatedMachine):
-                machine.gate = FeatureGate(self._readers.get("cluster"))
+                machine.gate = self._gate
+        self.has_id_per_command = False
+        """Operations may have an id per command from the next entry on. Until then they are skipped, as by released nodes."""
+        self._read_gate()
         self._ring = Ring(ring_operations)
         self._result_bytes = 0
         """Size of the results of the current entry."""
@@ -47,6 +51,9 @@ class Applier:
         """Those of its results that can be packed, but not unpacked."""
         self._ring_tables = self.overlay.view(Ring.MACHINE, [Ring.TABLE])
         self._ring.load(self._ring_tables)
+
+    def _read_gate(self) -> None:
+        self.has_id_per_command = not self._gate.is_hidden("engine rule", "id-per-command")
 
     def use(self, machines: Sequence[StateMachine], removed: Sequence[str] = ()) -> None:
         """Run `machines` from the next entry on, and empty the tables `removed` (full names) by some rows per entry."""
@@ -77,13 +84,23 @@ class Applier:
 
     def results(self, ident: bytes) -> list[Result] | None:
         """The results of the operation with this id, one per command; None if they are not kept."""
-        return self._ring.get(ident)
+        if len(ident) == ID_BYTES:
+            return self._ring.get(ident)
+        if self._ring.get(ident[:ID_BYTES]) is None:
+            return None
+        kept = [found for each in split_ids(ident) if (found := self._ring.get(each)) is not None]
+        return list(map(_only, kept)) if len(kept) * ID_BYTES == len(ident) else None
+
+    def has_results(self, ids: Sequence[bytes]) -> bool:
+        """True if results are kept for one of these ids."""
+        return self._ring.has_any(ids)
 
     def reload(self, stamp: int) -> None:
         """Follow a store whose tables were replaced by a snapshot."""
         self.overlay.replace()
         self._ring.load(self._ring_tables)
         self.stamp = max(self.stamp, stamp)
+        self._read_gate()
 
     def apply(self, entry: Entry) -> tuple[list[tuple[bytes, list[Result]]], set[str]]:
         """Execute a committed entry. Returns the results by operation, and the machines that had a command in it.
@@ -98,19 +115,20 @@ class Applier:
             return results, touched
         failpoints.reach("entry.apply.before")
         self.stamp = stamp = max(self.stamp, stamp)
-        new: dict[bytes, list[Result]] = {}
+        new: dict[bytes, Sequence[Result]] = {}
         self._result_bytes = 0
         self.overlay.begin()
         for packed in operations.entry_operations(command):
             operation = operations.decode_operation(packed)
             if operation is None:
                 continue
-            ident = operation.id
-            found = new.get(ident) or self._ring.get(ident)
-            if found is None:
-                found = new[ident] = self._execute(operation, stamp)
+            known = len(new)
+            if len(operation.id) == ID_BYTES:
+                results.append((operation.id, self._once(operation, new)))
+            elif self.has_id_per_command:
+                results.append((operation.id, self._once_each(operation, new)))
+            if len(new) > known:
                 touched.add(operation.machine)
-            results.append((ident, found))
         self._result_bytes = 0
         for machine, tables in self._machines.values():
             self._run(_tick, [machine], tables, stamp)
@@ -119,8 +137,28 @@ class Applier:
         self._ring.add(self._index, new, self._ring_tables)
         self._withhold_unreadable()
         self.overlay.commit()
+        if "cluster" in touched:
+            self._read_gate()
         failpoints.reach("entry.apply.after")
         return results, touched
+
+    def _once(self, operation: Operation, new: dict[bytes, Sequence[Result]]) -> list[Result]:
+        """Execute an operation unless its id has results. `new` are those of the current entry."""
+        found = new.get(operation.id) or self._ring.get(operation.id)
+        if found is None:
+            found = new[operation.id] = self._execute(operation, self.stamp)
+        return list(found)
+
+    def _once_each(self, operation: Operation, new: dict[bytes, Sequence[Result]]) -> list[Result]:
+        """`_once` for each command of an operation with an id per command."""
+        machine, joined, submit_index, commands = operation
+        ids = split_ids(joined)
+        if len({*ids}) < len(ids) or self._ring.has_any(ids) or not new.keys().isdisjoint(ids):
+            pairs = zip(ids, commands, strict=True)
+            return [_only(self._once(Operation(machine, ident, submit_index, [each]), new)) for ident, each in pairs]
+        results = self._execute(operation, self.stamp)
+        new.update(zip(ids, zip(results), strict=True))
+        return results
 
     def _withhold_unreadable(self) -> None:
         """Tell the callers what a retry would. Only after the ring has its row, which must equal that of released nodes."""
@@ -158,17 +196,13 @@ class Applier:
     def _run_many(
         self, apply_many: ApplyMany, commands: list[Value], start: int, tables: Tables, stamp: int
     ) -> list[Result]:
-        """The results of as many commands from `start` on as `apply_many` takes. None of them if it fails: `apply` then decides."""
+        """The results of as many commands from `start` on as `apply_many` takes."""
         if self._result_bytes + len(commands) * limits.RESULT_BYTES > limits.ENTRY_RESULT_BYTES:
             return []
         try:
             values = apply_many(commands, start, tables, stamp)
         except (StorageRefusal, MemoryError) as error:
             raise self._stop(error, tables) from error
-        except Exception:  # noqa: BLE001 - `apply` meets it again
-            self.overlay.rollback()
-            self.overlay.begin()
-            return []
         self.overlay.keep()
         self._result_bytes += sum(map(len, values))
         return [[DONE, value] for value in values]
@@ -214,6 +248,11 @@ class Applier:
             reason, remedy = error.message, error.remedy or "check the disk, then restart the node"
         text = f"the state machine {name!a} cannot apply log entry {self._index}: {reason}"
         return (DataVersion if isinstance(error, DataVersion) else StorageFailed)(text, subject=name, remedy=remedy)
+
+
+def _only(results: list[Result]) -> Result:
+    """The result of a command, unless its id is that of several."""
+    return results[0] if len(results) == 1 else [operations.UNKNOWN]
 
 
 def _tick(machine: StateMachine, tables: Tables, stamp: int) -> Value:

@@ -1,8 +1,8 @@
 """Operations, the log entries that hold them, and the ring of results that makes each happen once.
 
 An *operation* is one or more commands of a node's callers to one state machine, under one id that it keeps when it is sent
-again. Each command succeeds or fails by itself. An *entry* holds all operations that have reached the leader since the last
-one, under one stamp of cluster time::
+again; or, with the feature `id-per-command`, under an id each, which stands for as many operations of one command. Each command
+succeeds or fails by itself. An *entry* holds all operations that have reached the leader since the last one, under one stamp of cluster time::
 
     entry      = 0x00, stamp (8 bytes, big endian, milliseconds), msgpack [operation, ...]
     operation  = msgpack bytes of [machine, id, submit_index, [command, ...]]
@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Sequence
-from itertools import chain
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from itertools import accumulate, chain, repeat
+from struct import Struct
 from typing import Any, NamedTuple
 
 from raftcluster import limits
-from raftcluster.codec import PLAIN, Value, pack, unpack, unpack_items
+from raftcluster.codec import PLAIN, Value, pack, pack_each, unpack, unpack_items
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.machine import ReadTables, Tables
 
@@ -51,7 +53,7 @@ class Operation(NamedTuple):
 
     machine: str
     id: bytes
-    """16 bytes."""
+    """16 bytes; or the ids of all commands, joined."""
     submit_index: int
     """The index that the sending node had applied when it first sent the operation. One whose index is below the ring's floor
     is not executed: an earlier copy may have been, and its results are forgotten."""
@@ -59,13 +61,26 @@ class Operation(NamedTuple):
     """Invariant: at least one, at most `OPERATION_COMMANDS`."""
 
 
+def split_ids(joined: bytes) -> tuple[bytes, ...]:
+    """The ids in `Operation.id`."""
+    return _ids_format(len(joined) // ID_BYTES).unpack(joined)
+
+
+@lru_cache(limits.OPERATION_COMMANDS)
+def _ids_format(count: int) -> Struct:
+    return Struct(f"{ID_BYTES}s" * count)
+
+
 def encode_operation(operation: Operation) -> bytes:
     """Raises `Rejected` for a command that is not a plain value, or too large."""
     try:
         packed = pack(list(operation))
-        received = unpack(packed, limit_bytes=len(packed))  # What fails here, every node would skip without a result.
-        if len(packed) > DEPTH and _is_too_deep(received):
-            raise ValueError(f"it nests deeper than {DEPTH}")
+        if {*map(type, operation.commands)} != {bytes}:
+            received = unpack(
+                packed, limit_bytes=len(packed)
+            )  # What fails here, every node would skip without a result.
+            if len(packed) > DEPTH and _is_too_deep(received):
+                raise ValueError(f"it nests deeper than {DEPTH}")
     except Exception as error:  # a caller's object may raise anything
         text = f"the command is no plain value: {error}".encode("utf-8", "backslashreplace").decode()
         raise _refused("value", text, operation, PLAIN) from error
@@ -100,10 +115,10 @@ def decode_operation(packed: bytes) -> Operation | None:
     if (
         isinstance(machine, str)
         and isinstance(ident, bytes)
-        and len(ident) == ID_BYTES
         and type(submit_index) is int
         and isinstance(commands, list)
         and 0 < len(commands) <= limits.OPERATION_COMMANDS
+        and len(ident) in (ID_BYTES, ID_BYTES * len(commands))
     ):
         return tuple.__new__(Operation, value)  # half the cost of `Operation(*value)`
     return None
@@ -201,8 +216,8 @@ class Ring:
         """Greatest number of results."""
         self._results: dict[bytes, bytes] = {}
         """Id -> packed results. The garbage collector does not traverse bytes, as it would lists."""
-        self._rows: deque[tuple[int, bytes, int]] = deque()
-        """(log index, joined ids, number of results)"""
+        self._rows: deque[tuple[int, tuple[bytes, ...], int]] = deque()
+        """(log index, ids, number of results)"""
         self._held = self._bytes = 0
         """Number and size of the results."""
         self.floor = 0
@@ -219,7 +234,9 @@ class Ring:
                 if key == b"floor":
                     (self.floor,) = self.row(key, row)
                 else:
-                    self._keep(int.from_bytes(key, "big"), self.row(key, row))
+                    items = self.row(key, row)
+                    ids, counts, packed = ([item[column] for item in items] for column in range(3))
+                    self._keep(int.from_bytes(key, "big"), tuple(ids), sum(counts), packed)
             start = rows[-1][0] + b"\0"
 
     @staticmethod
@@ -245,41 +262,39 @@ class Ring:
         packed = self._results.get(ident)
         return None if packed is None else unpack_items(packed, [UNREADABLE])
 
+    def has_any(self, ids: Iterable[bytes]) -> bool:
+        """True if results are kept for one of these ids."""
+        return not self._results.keys().isdisjoint(ids)
+
     def __len__(self) -> int:
         return self._held
 
-    def add(self, index: int, new: dict[bytes, list[Result]], tables: Tables) -> None:
+    def add(self, index: int, new: Mapping[bytes, Sequence[Result]], tables: Tables) -> None:
         """Keep the results of the entry at `index`, and evict the oldest beyond the capacity."""
         if not new:
             return
-        rows, size = [], 0
-        for ident, results in new.items():
-            packed = pack(results)
-            size += len(packed)
-            if size > limits.ENTRY_RESULT_BYTES:  # rejections, which `apply` does not count
-                packed = pack([[UNKNOWN]] * len(results))
-            rows.append((ident, len(results), packed))
-        tables.put(self.TABLE, index.to_bytes(8, "big"), pack(rows))
-        self._keep(index, rows)
+        counts, packed = list(map(len, new.values())), pack_each(new.values())
+        if sum(map(len, packed)) > limits.ENTRY_RESULT_BYTES:  # rejections, which `apply` does not count
+            kept = sum(size <= limits.ENTRY_RESULT_BYTES for size in accumulate(map(len, packed)))
+            packed[kept:] = pack_each([[UNKNOWN]] * count for count in counts[kept:])
+        tables.put(self.TABLE, index.to_bytes(8, "big"), pack(list(zip(new, counts, packed, strict=True))))
+        self._keep(index, tuple(new), sum(counts), packed)
         self._evict(tables)
 
     def _evict(self, tables: Tables) -> None:
         while (self._held > self._capacity or self._bytes > limits.RING_BYTES) and len(self._rows) > 1:
             oldest, idents, count = self._rows.popleft()
             self._held -= count
-            for begin in range(0, len(idents), ID_BYTES):
-                self._bytes -= len(self._results.pop(idents[begin : begin + ID_BYTES], b""))
+            self._bytes -= sum(map(len, map(self._results.pop, idents, repeat(b""))))
             tables.delete(self.TABLE, oldest.to_bytes(8, "big"))
             self.floor = oldest + 1
             tables.put(self.TABLE, b"floor", pack(self.floor))
 
-    def _keep(self, index: int, rows: Sequence[tuple[bytes, int, bytes]]) -> None:
-        count = sum(results for _, results, _ in rows)
-        self._rows.append((index, b"".join([ident for ident, _, _ in rows]), count))
+    def _keep(self, index: int, ids: tuple[bytes, ...], count: int, packed: list[bytes]) -> None:
+        self._rows.append((index, ids, count))
         self._held += count
-        for ident, _, packed in rows:
-            self._results[ident] = packed
-            self._bytes += len(packed)
+        self._bytes += sum(map(len, packed))
+        self._results.update(zip(ids, packed, strict=True))
 
 
 def _are_results(item: Any) -> bool:

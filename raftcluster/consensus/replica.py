@@ -227,18 +227,25 @@ class Replica:
         returning.
 
         An id that is under way, or whose results are kept, is not applied again. Raises `Rejected` for an operation that cannot
-        be sent.
+        be sent. One with an id per command needs `can_share`.
         """
-        ident = operation.id
-        if self.outbox.join(ident, answer):
-            return
-        if (results := self.applier.results(ident)) is not None:
+        if (results := self.applier.results(operation.id)) is not None:
             answer(results, None)
+        elif self.outbox.join(operation.id, answer):
+            return
         elif self.outbox.commands >= self.bounds.pending or self.outbox.bytes >= self.bounds.pending_bytes:
             text = f"{self.outbox.commands} commands are waiting on this node"
             answer(None, Unavailable(text, subject=self.me, remedy="ask again"))
         else:
             self.outbox.add(operation, answer)
+
+    def can_share(self, ids: Sequence[bytes]) -> bool:
+        """True if commands with these ids may be one operation: all members understand it, and the ids are new to this node."""
+        return (
+            self.applier.has_id_per_command
+            and len({*ids}) == len(ids)
+            and not (self.outbox.has_any(ids) or self.applier.has_results(ids))
+        )
 
     def _route(self) -> None:
         """Move unsent operations to the queue of this leader, or forward them to the leader in one message."""

@@ -15,8 +15,7 @@ import os
 import threading
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection
-from copy import copy
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
@@ -25,7 +24,8 @@ from raftcluster import limits
 from raftcluster.aio import Mailbox
 from raftcluster.arguments import check_deadline, to_staleness
 from raftcluster.codec import Value
-from raftcluster.consensus.operations import ID_BYTES, Operation, Result, error_of
+from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests, Submission
+from raftcluster.consensus.operations import ID_BYTES, Operation, split_ids
 from raftcluster.consensus.outage import OutageWatch
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.witness import Witness
@@ -40,7 +40,7 @@ from raftcluster.errors import (
     StorageFailed,
     Unavailable,
 )
-from raftcluster.host import Completion, Consistency
+from raftcluster.host import BatchCompletion, Completion, Consistency, Gathering, check_ids
 from raftcluster.machine import ReadTables
 from raftcluster.request_ids import request_id
 from raftcluster.storage.ports import Entry
@@ -49,62 +49,11 @@ from raftcluster.transport.ports import Down, Event, Links, Up
 log = logging.getLogger("raftcluster.node")
 
 T = TypeVar("T")
-_Request = tuple[str, Value, Completion, bytes | None, float]
-"""(machine, command, callback, id chosen by the caller, deadline by `time.monotonic`)"""
 _Box = SimpleQueue[tuple[Any, BaseException | None]]
 """Carries one result, or an error, to a thread that waits."""
 
-WHEEL_SECONDS = 0.02
-"""Resolution of the timer wheel: calls time out up to one step late, and never early."""
 LOOK_AHEAD = round(10.0 / WHEEL_SECONDS)
 """Steps after which a call is looked at, so that one that is done does not stay until a distant deadline."""
-
-
-class Calls:
-    """The callers whose commands are sent as one operation: one id, one deadline. Thread: tick thread only."""
-
-    def __init__(
-        self, ident: bytes, named: bool, callbacks: list[Completion], deadline: float, submit_index: int
-    ) -> None:
-        """`callbacks` are in the order of the commands. `named` means that the caller has chosen the id."""
-        self.ident, self.named, self.callbacks, self.deadline, self.submit_index = (
-            ident,
-            named,
-            callbacks,
-            deadline,
-            submit_index,
-        )
-        self.done = False
-        self.is_unresolved = False
-        """An earlier call with this id timed out while a copy of it was under way, which may have been applied."""
-
-    def answer(self, results: list[Result] | None, error: RaftclusterError | None) -> None:
-        """Pass each caller its result, or all of them the error. Only the first answer counts."""
-        if self.done:
-            return
-        self.done = True
-        callbacks, self.callbacks = self.callbacks, []  # the wheel still holds this object, but nothing of the callers
-        if self.is_unresolved and isinstance(error, Unavailable):
-            error = OutcomeUnknown(error.message, subject=error.subject, remedy=SAME_ID)
-        elif results is not None and len(results) != len(callbacks):
-            text = f"the id stands for {len(results)} commands"
-            error = OutcomeUnknown(text, subject="request id", remedy="use an id for one command only")
-        if error is not None or results is None:
-            for callback in callbacks:
-                _complete(callback, None, copy(error))  # each is raised in a thread of its own, with its own traceback
-            return
-        for callback, result in zip(callbacks, results, strict=True):
-            if result[0]:
-                _complete(callback, None, error_of(result))
-            else:
-                _complete(callback, result[1], None)
-
-
-def _complete(callback: Completion, value: object, error: RaftclusterError | None) -> None:
-    try:
-        callback(value, error)
-    except BaseException:
-        log.exception("a caller's callback failed")
 
 
 class Runtime:
@@ -122,7 +71,7 @@ class Runtime:
         self._pid = os.getpid()
         self._posts: deque[Callable[[], None]] = deque()
         self._callers: set[_Box] = set()
-        self._requests: deque[_Request] = deque()
+        self._requests = Requests()
         self._soon: deque[Callable[[], None]] = deque()
         self._wheel: dict[int, list[Calls]] = {}
         """Deadline in steps of `WHEEL_SECONDS`, rounded up -> calls. Tick thread only."""
@@ -248,7 +197,7 @@ class Runtime:
         """Wait for something to happen, and do all that follows from it."""
         links = self._links
         self._asleep = True
-        idle = not self._posts and not self._requests and not self._soon
+        idle = not self._posts and not self._requests.fields and not self._soon
         events = links.poll(self._pause() if idle else 0.0)
         self._asleep = False
         for event in events:
@@ -301,7 +250,7 @@ class Runtime:
         """Fail all calls that wait, then close the links."""
         error = self.failure
         self._closed = True
-        for calls in [call for step in self._wheel.values() for call in step if not call.done]:
+        for calls in [call for step in self._wheel.values() for call in step if call.submission is not None]:
             if self.replica.outbox.give_up(calls.ident, calls.answer):
                 calls.answer(None, error or self._closed_error())
             else:
@@ -322,12 +271,8 @@ class Runtime:
     def _refuse_requests(self) -> None:
         """Fail what is submitted after the end. Any thread."""
         self._run_soon()
-        while True:
-            try:
-                callback = self._requests.popleft()[2]
-            except IndexError:
-                return
-            _complete(callback, None, self.failure or self._closed_error())
+        for submission in self._requests.take():
+            self._submit(submission)
 
     def _run_soon(self) -> None:
         for _ in range(len(self._soon)):
@@ -338,52 +283,52 @@ class Runtime:
             work()
 
     def _submit_requests(self) -> None:
-        """Make operations of all requests. Those without an id of their own share one by machine and step of the wheel, so that
-        they also share a deadline."""
         if self._soon:
             self._run_soon()
             self._run_soon()  # what that has submitted
-        groups: dict[tuple[str, int], list[_Request]] = {}
-        for _ in range(len(self._requests)):
-            request = self._requests.popleft()
-            machine, _, _, ident, deadline = request
-            if ident is not None:
-                self._submit([request])
-                continue
-            group = groups.setdefault((machine, int(deadline / WHEEL_SECONDS)), [])
-            group.append(request)
-            if len(group) == limits.OPERATION_COMMANDS:
-                self._submit(group)
-                group.clear()
-        for group in groups.values():
-            if group:
-                self._submit(group)
+        if self._requests.fields:
+            for submission in self._requests.take():
+                self._submit(submission)
 
-    def _submit(self, requests: list[_Request]) -> None:
-        """Submit `requests` as one operation, or one by one if that is refused, to find the one at fault."""
-        machine, _, _, chosen, _ = requests[0]
-        ident = os.urandom(ID_BYTES) if chosen is None else chosen  # random: results must not be guessed
-        submit_index = self.replica.engine.applied
-        if chosen is not None:
-            submit_index = self._unresolved.get(chosen, submit_index)
-        _, commands, callbacks, _, deadlines = zip(*requests, strict=True)
-        calls = Calls(ident, chosen is not None, list(callbacks), max(deadlines), submit_index)
-        calls.is_unresolved = chosen in self._unresolved
+    def _submit(self, submission: Submission) -> None:
+        """Make one operation of `submission`, or else of each half: that singles out a command that is refused, or an id that is known."""
+        count = len(submission.commands)
+        if self._closed:
+            submission.fail(self.failure or self._closed_error())
+        elif count > limits.OPERATION_COMMANDS or not self._submit_whole(submission):
+            for part in submission.parts(min((count + 1) // 2, limits.OPERATION_COMMANDS)):
+                self._submit(part)
+
+    def _submit_whole(self, submission: Submission) -> bool:
+        """Returns False, and has done nothing, if several commands cannot be one operation."""
+        ids, replica = submission.ids, self.replica
+        if not any(ids):
+            ident = os.urandom(ID_BYTES)  # random: results must not be guessed
+        elif len(ids) == 1:
+            ident = ids[0]
+        else:
+            if not all(ids):
+                ids = [
+                    each or spare for each, spare in zip(ids, split_ids(os.urandom(ID_BYTES * len(ids))), strict=True)
+                ]
+            if not replica.can_share(ids) or (self._unresolved and not self._unresolved.keys().isdisjoint(ids)):
+                return False
+            ident = b"".join(ids)
+        submit_index = self._unresolved.get(ident, replica.engine.applied)
+        calls = Calls(ident, submission, submit_index, is_unresolved=ident in self._unresolved)
         try:
-            self.replica.submit(Operation(machine, ident, submit_index, list(commands)), calls.answer)
+            replica.submit(Operation(submission.machine, ident, submit_index, submission.commands), calls.answer)
         except Rejected as error:
-            if len(requests) == 1:
-                calls.answer(None, error)
-            else:
-                for request in requests:
-                    self._submit([request])
-            return
-        if not calls.done:
-            self._schedule(calls)
+            if len(ids) > 1:
+                return False
+            calls.answer(None, error)
+        if calls.submission is not None:
+            self._schedule(calls, submission.deadline)
+        return True
 
-    def _schedule(self, calls: Calls) -> None:
+    def _schedule(self, calls: Calls, deadline: float) -> None:
         """Look at `calls` when the deadline has passed, or earlier."""
-        step = min(int(calls.deadline / WHEEL_SECONDS), self._wheel_step + LOOK_AHEAD)
+        step = min(int(deadline / WHEEL_SECONDS), self._wheel_step + LOOK_AHEAD)
         self._wheel.setdefault(max(step, self._wheel_step) + 1, []).append(calls)
 
     def _expire(self) -> None:
@@ -392,20 +337,19 @@ class Runtime:
         while self._wheel_step < now:
             self._wheel_step += 1
             for calls in self._wheel.pop(self._wheel_step, ()):
-                if not calls.done and calls.deadline > time.monotonic():
-                    self._schedule(calls)
-                elif not calls.done:
-                    self._time_out(calls)
+                if calls.submission is not None and calls.submission.deadline > time.monotonic():
+                    self._schedule(calls, calls.submission.deadline)
+                elif calls.submission is not None:
+                    self._time_out(calls, calls.submission.ids)
 
-    def _time_out(self, calls: Calls) -> None:
+    def _time_out(self, calls: Calls, ids: list[bytes | None]) -> None:
         if self.replica.outbox.give_up(calls.ident, calls.answer):
             error = Unavailable("no leader took the request in time", subject="cluster", remedy="ask again")
             calls.answer(None, self._with_cause(error))
             return
-        if calls.named:
-            self._unresolved[calls.ident] = calls.submit_index
-            if len(self._unresolved) > limits.PENDING_COMMANDS:
-                self._unresolved.popitem(last=False)
+        self._unresolved.update(dict.fromkeys(filter(None, ids), calls.submit_index))
+        while len(self._unresolved) > limits.PENDING_COMMANDS:
+            self._unresolved.popitem(last=False)
         calls.answer(
             None, self._with_cause(OutcomeUnknown("no result came in time", subject="cluster", remedy=SAME_ID))
         )
@@ -426,10 +370,31 @@ class Runtime:
         if type(machine) is not str or (id is not None and (type(id) is not bytes or len(id) != ID_BYTES)):
             raise Rejected(f"a machine's name and an id of {ID_BYTES} bytes are needed", subject="request")
         check_deadline(deadline)
-        self._requests.append((machine, command, callback, id, time.monotonic() + deadline))
+        self._requests.fields.extend((machine, command, callback, id, time.monotonic() + deadline))
         self._wake()
         if self._closed:
             self._refuse_requests()
+
+    def submit_many(
+        self,
+        machine: str,
+        commands: Sequence[Value],
+        callback: BatchCompletion,
+        *,
+        ids: Sequence[bytes | None] | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """See `host.submit_many`."""
+        if type(machine) is not str:
+            raise Rejected("a machine's name is needed", subject="request")
+        count = len(commands)
+        check_ids(ids, count)
+        check_deadline(deadline)
+        deliver = Gathering(count, callback).put
+        submission = Submission(
+            machine, list(commands), list(ids or [None] * count), time.monotonic() + deadline, deliver
+        )
+        self.call_soon(partial(self._submit, submission) if count else partial(submission.complete, [], {}))
 
     def call_soon(self, work: Callable[[], None]) -> None:
         """Run `work` once on the tick thread, so that what it submits is sent in that turn. Raises as `submit` does.

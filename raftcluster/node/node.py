@@ -38,7 +38,7 @@ from raftcluster.feature_gate import BY_DEFAULT, FeatureGate
 from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.greylist.verdict import Verdict
-from raftcluster.host import PRODUCT, Completion, Consistency
+from raftcluster.host import PRODUCT, BatchCompletion, Completion, Consistency, Errors
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
 from raftcluster.lifecycle import destruction, machine_record
@@ -594,6 +594,26 @@ class Node:
             callback(plain_copy(value), error)
 
         self._runtime.submit(machine, self._accepted(machine, command), on_result, id=id, deadline=deadline)
+
+    def submit_many(
+        self,
+        machine: str,
+        commands: Sequence[Value],
+        callback: BatchCompletion,
+        *,
+        ids: Sequence[bytes | None] | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """`submit` for a list, with an id or None for each command. Each succeeds or fails by itself.
+
+        Calls `callback(values, errors)` once: `errors` maps the position of each failed command to its error, and its value is None.
+        """
+
+        def on_results(values: list[Value], errors: Errors) -> None:
+            callback(list(map(plain_copy, values)), errors)
+
+        accepted = [self._accepted(machine, command) for command in commands]
+        self._runtime.submit_many(machine, accepted, on_results, ids=ids, deadline=deadline)
 
     def _accepted(self, machine: str, command: Value) -> Value:
         """A copy of a caller's command. Raises `Rejected`."""

@@ -4,19 +4,27 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests
 from raftcluster.consensus.operations import DONE, FAILED, REJECTED, UNKNOWN
-from raftcluster.consensus.runtime import Calls
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 
 IDENT = b"0123456789abcdef"
 
 
+def calls_of(callbacks: list[Any]) -> Calls:
+    requests = Requests()
+    for callback in callbacks:
+        requests.fields.extend(("counter", "a", callback, None, 1.0))
+    (batch,) = requests.take()
+    return Calls(IDENT, batch, 0)
+
+
 class Callers:
     """Callers of one operation, and what each has received."""
 
-    def __init__(self, count: int, *, named: bool = False) -> None:
+    def __init__(self, count: int) -> None:
         self.told: list[list[tuple[Any, RaftclusterError | None]]] = [[] for _ in range(count)]
-        self.calls = Calls(IDENT, named, [self._callback(told) for told in self.told], 1.0, 0)
+        self.calls = calls_of([self._callback(told) for told in self.told])
 
     @staticmethod
     def _callback(told: list[tuple[Any, RaftclusterError | None]]) -> Any:
@@ -54,7 +62,7 @@ def test_only_the_first_answer_counts() -> None:
     callers.calls.answer([[DONE, b"a"], [DONE, b"b"]], None)
     callers.calls.answer(None, Unavailable("late"))
     assert callers.told == [[(b"a", None)], [(b"b", None)]]
-    assert callers.calls.done and callers.calls.callbacks == []
+    assert callers.calls.submission is None
 
 
 def test_a_failing_callback_does_not_affect_the_others() -> None:
@@ -63,19 +71,29 @@ def test_a_failing_callback_does_not_affect_the_others() -> None:
     def broken(value: Any, error: RaftclusterError | None) -> None:
         raise RuntimeError("the caller's own")
 
-    calls = Calls(IDENT, False, [broken, lambda value, error: told.append(value)], 1.0, 0)
+    calls = calls_of([broken, lambda value, error: told.append(value)])
     calls.answer([[DONE, 1], [DONE, 2]], None)
     assert told == [2]
 
 
 def test_an_id_of_other_commands_returns_no_wrong_result() -> None:
-    callers = Callers(1, named=True)
+    callers = Callers(1)
     callers.calls.answer([[DONE, 1], [DONE, 2]], None)
     assert isinstance(callers.told[0][0][1], OutcomeUnknown)
 
 
 def test_an_unresolved_call_never_ends_in_unavailable() -> None:
-    callers = Callers(1, named=True)
+    callers = Callers(1)
     callers.calls.is_unresolved = True
     callers.calls.answer(None, Unavailable("no leader took it"))
     assert isinstance(callers.told[0][0][1], OutcomeUnknown)
+
+
+def test_requests_share_a_batch_by_machine_and_deadline_and_those_with_an_id_keep_their_order() -> None:
+    requests, later = Requests(), 1.0 + 2 * WHEEL_SECONDS
+    plain = [("a", None, 1.0), ("b", None, 1.0), ("a", None, later), ("a", None, 1.0)]
+    named = [("a", IDENT, 1.0), ("a", IDENT, 1.0), ("b", IDENT, 1.0), ("a", IDENT, 1.0), ("a", IDENT, later)]
+    for number, (machine, ident, deadline) in enumerate(plain + named):
+        requests.fields.extend((machine, number, print, ident, deadline))
+    assert [batch.commands for batch in requests.take()] == [[0, 3], [1], [2], [4, 5], [6], [7], [8]]
+    assert requests.take() == []

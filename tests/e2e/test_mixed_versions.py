@@ -17,7 +17,7 @@ from uuid import UUID
 import pytest
 
 from raftcluster import Node
-from raftcluster.feature_gate import FEATURE_OF
+from raftcluster.feature_gate import BY_DEFAULT, FEATURE_OF
 from raftcluster.host import PRODUCT
 from raftcluster.machines.greylist.settings import ANY_DELAY
 from raftcluster.membership.address_change import readdress
@@ -196,7 +196,8 @@ def test_a_released_cluster_is_upgraded_node_by_node(
 
     # The last upgrade enables the feature; the others run on.
     mx3.restart(ROOT, leader=mx1)
-    eventually(lambda: all(ANY_DELAY in node.do("enabled") for node in nodes), SECONDS, "the feature is enabled")
+    wanted = {ANY_DELAY, *BY_DEFAULT}
+    eventually(lambda: all(wanted <= {*node.do("enabled")} for node in nodes), SECONDS, "the features are enabled")
     use(nodes, features)
     verdicts = [each for node in nodes for each in node.verdicts + node.do("end_mail")]
     assert set(verdicts) == {"defer"} and [node.do("counted") for node in nodes] == [len(verdicts)] * 3

@@ -11,6 +11,7 @@ import sys
 import threading
 from operator import attrgetter, itemgetter
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 import raftcluster
@@ -76,9 +77,27 @@ class Member:
         greylist.records.forget(sender_domain="other.example")
         node.notifications.publish("info", mark)
         node.propose("lease", ["acquire", mark, node.id, node.name, 1_000, 0])
+        assert self._acquire_together(mark) == self._acquire_together(mark), "a repetition has the first result"
         envelope = raftcluster.Envelope("a@example.net")
         envelope.rcpt("box@example.org")
         node.quarantine.capture(envelope, digest=bytes(32), size=5, reference=mark, reason="a virus")
+
+    def _acquire_together(self, mark: str) -> list[Any]:
+        """The results of commands with ids that are submitted in one turn of the tick thread."""
+        node = self.node
+        boxes: dict[str, SimpleQueue[Any]] = {f"{mark}-{n}": SimpleQueue() for n in range(3)}
+
+        def submit(*_: object) -> None:
+            for name, box in boxes.items():
+                command, ident = ["acquire", name, node.id, node.name, 1_000, 0], name.encode().ljust(16)
+                node.submit("lease", command, lambda *outcome, put=box.put: put(outcome), id=ident, deadline=SECONDS)
+
+        node.query("lease", submit)
+        outcomes = [box.get() for box in boxes.values()]
+        for _, error in outcomes:
+            if error is not None:
+                raise error
+        return outcomes
 
     def use_features(self, mark: str, features: list[str]) -> None:
         """Enable these features, and use their additions. Safe to repeat."""

@@ -62,6 +62,8 @@ class Options:
     """Whether the cluster is dismantled in the end."""
     objects: bool = False
     """Whether the clients use a `Dict`, a `Counter` and a `Queue`, and nothing else."""
+    batches: bool = False
+    """Whether commands of several clients share an operation, with an id each."""
     healed: float = HEALED_SECONDS
     """Within this all must be well after the trouble."""
     disks_heal: bool = True
@@ -276,6 +278,13 @@ def _objects(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _batches(random: Random) -> Options:
+    """Operations with an id per command, and repetitions of these ids, through crashes, partitions and snapshots."""
+    options = _common(random, cut=random.random() < 0.7)
+    bounds = replace(options.bounds, append_bytes=65_536, entry_bytes=2_000, ring=random.choice((20, 100, 1_000)))
+    return replace(options, batches=True, bounds=bounds, link_bytes=1 << 20, seconds=6.0, sweep=2.0, compare=2.0)
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -297,6 +306,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "members": _members,
     "renewal": _renewal,
     "objects": _objects,
+    "batches": _batches,
 }
 
 

@@ -132,8 +132,7 @@ class Reference:
 
     def _carry_out(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
-        for packed in operations:
-            machine, ident, submit_index, commands = unpack(packed)
+        for machine, ident, submit_index, commands in self._with_one_id(operations):
             if ident in self._recent:
                 continue
             results: list[list[Any]] = []
@@ -156,6 +155,17 @@ class Reference:
         if new:
             change += self._remember(index, new)
         return change
+
+    def _with_one_id(self, operations: list[bytes]) -> list[Any]:
+        """One with an id per command stands for as many operations, if an earlier entry has enabled that."""
+        enabled = self.tables.get("cluster.facts", {}).get(b"enabled", pack([]))
+        found = []
+        for machine, ident, submit_index, commands in map(unpack, operations):
+            if len(ident) == 16:
+                found.append((machine, ident, submit_index, commands))
+            elif "raftcluster.id-per-command" in unpack(enabled):
+                found += [(machine, ident[16 * n :][:16], submit_index, [each]) for n, each in enumerate(commands)]
+        return found
 
     def _operation(self, name: str, command: Value, stamp: int) -> tuple[list[Any], int]:
         view = self._views[name]

@@ -20,7 +20,7 @@ from tests.simulation.profiles import Options, options_of
 from tests.simulation.progress import Progress
 from tests.simulation.resident import DATE_CHECKS
 from tests.simulation.residents import Residents
-from tests.simulation.workload import Workload
+from tests.simulation.workload import BatchWorkload, Workload
 from tests.simulation.world import World
 
 LIGHT: Final = {profile: kind.run for kind in (rollbacks, clones, damage) for profile in kind.PROFILES}
@@ -71,7 +71,7 @@ class Simulation:
         self.network = Network(self.world, self.options, self.processes)
         for process in self.processes.values():
             process.network, process.peers = self.network, self.processes
-        kind = ObjectWorkload if self.options.objects else Workload
+        kind = ObjectWorkload if self.options.objects else BatchWorkload if self.options.batches else Workload
         self.workload = kind(self.world, self.options, self.processes, self.checker)
         self.residents: Residents | None = None
         if self.options.residents:

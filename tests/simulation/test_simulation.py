@@ -65,3 +65,8 @@ def test_what_was_done_of_a_long_run_is_not_done_again(tmp_path: Path) -> None:
     )
     assert done.read_text() == "single 0:2\n"
     assert "2 seeds" in first and "2 seeds" not in second
+
+
+def test_batches_are_sent_and_repeat_earlier_ids() -> None:
+    counts = simulate("batches", 1).counts
+    assert counts["batches"] > counts["repeated in a batch"] > 0

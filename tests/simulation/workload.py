@@ -16,6 +16,7 @@ from raftcluster.consensus.operations import Operation
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.machines.greylist.check import HEAD, command
 from raftcluster.machines.greylist.record import node_label
+from tests.fuzz.surfaces.cluster import GENESIS
 from tests.simulation.checker import Checker
 from tests.simulation.machines import count
 from tests.simulation.process import Process
@@ -195,11 +196,8 @@ class Workload:
             return
         client.tries += 1
         replica = process.replica
-        if client.submit_index is None:
-            client.submit_index, client.asked = replica.engine.applied, world.time
-            if client.machine == "greylist":
-                client.commands = [_made_at(process.name, each) for each in client.commands]
-        operation = Operation(client.machine, client.ident, client.submit_index, client.commands)
+        submit_index = self._first_asked(client, process)
+        operation = Operation(client.machine, client.ident, submit_index, client.commands)
         answer = partial(self._answered, client)
         process.run(lambda: replica.submit(operation, answer))
         process.wake()
@@ -233,6 +231,15 @@ class Workload:
         if world.chance(0.05):  # an impatient client: a second copy at once, through another process
             client.maybe_sent = True
             world.after(random.uniform(0, 0.05), partial(self._ask, client))
+
+    def _first_asked(self, client: Client, process: Process) -> int:
+        """The client's `submit_index`; the first call sets it, and makes its checks those of `process`."""
+        if client.submit_index is None:
+            assert process.replica is not None
+            client.submit_index, client.asked = process.replica.engine.applied, self._world.time
+            if client.machine == "greylist":
+                client.commands = [_made_at(process.name, each) for each in client.commands]
+        return client.submit_index
 
     def _abandon(self, client: Client) -> None:
         client.abandoned = True
@@ -330,6 +337,68 @@ class Workload:
                 process.run(handle[0])
 
         world.after(world.random.uniform(0.5, 2.0), late)
+
+
+class BatchWorkload(Workload):
+    """Clients of one command each, which share operations once the feature is enabled, and repeat their ids alone and in company."""
+
+    def begin(self) -> None:
+        super().begin()
+        self._world.after(self._world.random.uniform(0, self._options.seconds / 3), self._enable)
+
+    def _enable(self) -> None:
+        if not self.patient and self._checker.reference.view("cluster").get("facts", b"enabled") is None:
+            self._submit("cluster", [GENESIS, ["report", "id-1", "mta/1", ["raftcluster.id-per-command"]]])
+            self._world.after(0.5, self._enable)
+
+    def operation(self) -> Client:
+        random = self._world.random
+        machine, make = random.choice((("ledger", self._line), ("greylist", self._check)))
+        clients = [self._client(machine, [make()]) for _ in range(random.randint(2, 4))]
+        self.open.update({client.number: client for client in clients})
+        self._ask_together(clients)
+        return clients[0]
+
+    def _ask_together(self, clients: list[Client]) -> None:
+        world, process, machine = self._world, self._pick(), clients[0].machine
+        earlier = [
+            each
+            for each in self.clients[1:][-12:]
+            if each.machine == machine and each.submit_index is not None and not each.abandoned
+        ]
+        repeated = [world.random.choice(earlier)] if earlier and world.chance(0.5) else []
+        clients = world.random.sample(clients + repeated, len(clients + repeated))
+        ids = [client.ident for client in clients]
+        if process is None or (replica := process.replica) is None or not replica.can_share(ids):
+            for client in clients:
+                client.maybe_sent |= client.submit_index is not None
+                self._ask(client, process)
+            return
+        world.counts["batches"] += 1
+        world.counts["repeated in a batch"] += len(repeated)
+        submit_index = min(self._first_asked(client, process) for client in clients)
+        operation = Operation(machine, b"".join(ids), submit_index, [client.commands[0] for client in clients])
+
+        def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
+            for client, result in zip(clients, results or (), strict=results is not None):
+                self._answered(client, [result], None)
+
+        def late() -> None:
+            if process.replica is replica:
+                process.run(lambda: replica.outbox.give_up(operation.id, answer))
+            if (waiting := [client for client in clients if not client.settled]) and world.chance(0.5):
+                self._ask_together(waiting)
+            else:
+                for client in waiting:
+                    self._ask(client)
+
+        process.run(lambda: replica.submit(operation, answer))
+        process.wake()
+        for client in clients:
+            client.maybe_sent = True
+        if world.chance(0.2):
+            self._ask(world.random.choice(clients), process)
+        world.after(self._options.stretch * world.random.uniform(0.3, 2.0), late)
 
 
 def _made_at(node: str, check: Any) -> Any:

@@ -1,0 +1,128 @@
+"""Lists of commands, and commands with ids that share an operation: each is applied once and gets its own result."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, limits
+from raftcluster.consensus.operations import decode_operation, entry_operations
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.host import Host, submit_many
+from tests.support.counter import Counter
+from tests.support.helpers import eventually, free_ports
+from tests.support.local_host import LocalHost
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+A, B, C = (letter * 16 for letter in (b"a", b"b", b"c"))
+SECONDS = 30.0
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    raftcluster.init(tmp_path / "node", cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    with Node.open(tmp_path / "node", machines=[Counter()], nameservers="none") as node:
+        eventually(lambda: node._replica.applier.has_id_per_command)
+        yield node
+
+
+def begin(host: Host, commands: list[Any], ids: Any = None, deadline: float = SECONDS) -> SimpleQueue[Any]:
+    box: SimpleQueue[Any] = SimpleQueue()
+    submit_many(host, "counter", commands, lambda *outcome: box.put(outcome), ids=ids, deadline=deadline)
+    return box
+
+
+def outcomes(box: SimpleQueue[Any]) -> list[Any]:
+    """Each command's value, or the class of its error."""
+    values, errors = box.get(timeout=SECONDS)
+    assert all(values[at] is None for at in errors)
+    return [type(errors[at]) if at in errors else value for at, value in enumerate(values)]
+
+
+def operation_sizes(node: Node) -> list[int]:
+    entries = node._runtime.call(lambda replica: list(replica.journal.entries))
+    found = [decode_operation(packed) for entry in entries for packed in entry_operations(entry[0])]
+    return [len(each.commands) for each in found if each and each.machine == "counter"]
+
+
+def set_health(node: Node, health: str) -> None:
+    """With "full" the leader takes operations and makes no entries of them."""
+    node._runtime.call(lambda replica: setattr(replica, "health", health))
+
+
+def test_a_node_and_a_host_without_the_method_agree(node: Node) -> None:
+    hosts: list[Host] = [node, LocalHost([Counter()])]
+    for host in hosts:
+        assert outcomes(begin(host, [])) == []
+        assert outcomes(begin(host, ["x"] * 4, [A, None, A, B])) == [1, 2, 1, 3]
+        assert host.propose("counter", "x", id=B) == 3
+        assert host.propose("counter", "x", id=C) == 4
+        assert outcomes(begin(host, ["x"] * 3, [C, None, A])) == [4, 5, 1]
+        for ids in ([A], [A, b""], [A, b"short"], [A, "a" * 16]):
+            with pytest.raises(Rejected, match="each command needs an id"):
+                begin(host, ["x", "x"], ids)
+        assert outcomes(begin(host, ["x"])) == [6]
+
+
+def test_a_long_list_keeps_its_order_in_few_operations(node: Node) -> None:
+    count = 2 * limits.OPERATION_COMMANDS + 2
+    ids = [number.to_bytes(16) if number % 3 else None for number in range(count)]
+    assert outcomes(begin(node, ["x"] * count, ids)) == list(range(1, count + 1))
+    assert operation_sizes(node) == [limits.OPERATION_COMMANDS, limits.OPERATION_COMMANDS, 2]
+
+
+@pytest.mark.parametrize(("is_enabled", "sizes"), [(True, [3]), (False, [1, 1, 1])])
+def test_single_calls_with_ids_share_an_operation_once_all_members_understand_it(
+    node: Node, monkeypatch: pytest.MonkeyPatch, is_enabled: bool, sizes: list[int]
+) -> None:
+    monkeypatch.setattr(node._replica.applier._gate, "is_enabled", lambda _: is_enabled)
+    node._runtime.call(lambda replica: replica.applier._read_gate())
+    box: SimpleQueue[Any] = SimpleQueue()
+
+    def submit(_: object) -> None:
+        for ident in (A, B, C):
+            node.submit("counter", "x", lambda value, error: box.put(value), id=ident, deadline=SECONDS)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("raftcluster.consensus.calls.WHEEL_SECONDS", 1e12)  # The three deadlines fall into one step.
+        node._runtime.call(submit)
+        assert [box.get(timeout=SECONDS) for _ in range(3)] == [1, 2, 3]
+    assert operation_sizes(node) == sizes
+
+
+def test_a_bad_command_fails_alone(node: Node) -> None:
+    commands = ["x", object(), 7, "y" * limits.OPERATION_BYTES, "x"]
+    for ids, expected in ((None, [1, 2]), ([A, None, B, None, C], [3, 4])):
+        assert outcomes(begin(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
+
+
+def test_ids_that_are_under_way_are_waited_for_with_each_calls_own_deadline(node: Node) -> None:
+    set_health(node, "full")
+    first, second = begin(node, ["x", "x"], [A, B]), begin(node, ["x", "x"], [B, C])
+    assert outcomes(begin(node, ["x", "x"], [A, C], deadline=0.05)) == [OutcomeUnknown] * 2
+    set_health(node, "ok")
+    assert (outcomes(first), outcomes(second), operation_sizes(node)) == ([1, 2], [2, 3], [2, 1])
+
+
+def test_a_list_that_timed_out_is_not_applied_again_when_its_results_are_forgotten(node: Node) -> None:
+    node._replica.applier._ring._capacity = 4
+    set_health(node, "full")
+    assert outcomes(begin(node, ["x", "x"], [A, B], deadline=0.05)) == [OutcomeUnknown] * 2
+    set_health(node, "ok")
+    for _ in range(10):
+        node.propose("counter", "y")
+    assert outcomes(begin(node, ["x"] * 3, [A, C, B])) == [OutcomeUnknown, 3, OutcomeUnknown]
+
+
+def test_a_list_that_races_with_close_is_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.close()
+    with pytest.raises(Unavailable):
+        begin(node, ["x"])
+    monkeypatch.setattr(node._runtime, "_check", lambda: None)
+    assert outcomes(begin(node, ["x", "x"], [A, B])) == [Unavailable] * 2
