@@ -1,34 +1,37 @@
-# Counterparts of bloom.py.
+# The component of bloom.py.
 
-from cpython.array cimport array
-
-cdef Original ADD_KEYS = Original("BloomFilter.add")
-Original("BloomFilter.may_have")
+from cpython.mem cimport PyMem_Calloc
+from libc.stdint cimport uint32_t
 
 
+cdef inline uint32_t pattern_of(uint64_t hashed) noexcept:
+    return 1U << (hashed >> 52 & 7) | 1U << 8 + (hashed >> 55 & 7) | 1U << 16 + (hashed >> 58 & 7) | 1U << 24 + (hashed >> 61)
+
+
+@cython.final
 cdef class BloomFilter:
-    cdef public array _words
-    cdef public Py_ssize_t _mask, left
+    cdef uint32_t* words
+    cdef size_t mask
+    cdef public Py_ssize_t left
 
+    def __cinit__(self, keys, bits_per_key):
+        self.left, self.mask = keys, (1 << ((keys * bits_per_key - 1) // 32).bit_length()) - 1
+        self.words = <uint32_t*>PyMem_Calloc(self.mask + 1, sizeof(uint32_t))
+        if self.words == NULL:
+            raise MemoryError
 
-cdef inline unsigned* word_of(BloomFilter self, int64_t hashed) except NULL:
-    return self._words.data.as_uints + (hashed >> 24 & self._mask)
+    def __dealloc__(self):
+        PyMem_Free(self.words)
 
+    def add(self, keys):
+        cdef uint64_t hashed
+        cdef uint32_t* word
+        for key in keys:
+            hashed = hash(key)
+            word = self.words + (hashed >> 24 & self.mask)
+            self.left -= ~word[0] & pattern_of(hashed) != 0
+            word[0] |= pattern_of(hashed)
 
-cdef inline unsigned pattern_of(int64_t hashed) noexcept:
-    return 1U << (hashed >> 52 & 7) | 1U << 8 + (hashed >> 55 & 7) | 1U << 16 + (hashed >> 58 & 7) | 1U << 24 + (hashed >> 61 & 7)
-
-
-def BloomFilter_add(BloomFilter self, keys):
-    cdef int64_t hashed
-    cdef unsigned* word
-    for key in keys:
-        hashed = hash(key)
-        word = word_of(self, hashed)
-        self.left -= ~word[0] & pattern_of(hashed) != 0
-        word[0] |= pattern_of(hashed)
-
-
-cpdef bint BloomFilter_may_have(BloomFilter self, key) except -1:
-    cdef int64_t hashed = hash(key)
-    return not ~word_of(self, hashed)[0] & pattern_of(hashed)
+    cpdef bint may_have(self, key) except -1:
+        cdef uint64_t hashed = hash(key)
+        return not ~self.words[hashed >> 24 & self.mask] & pattern_of(hashed)

@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Iterable
 from typing import Final
 
-from raftcluster.native import FieldsInC, in_c
+from raftcluster.native import kernel
 
 _PATTERNS: Final = tuple(
     1 << (n & 7) | 1 << 8 + (n >> 3 & 7) | 1 << 16 + (n >> 6 & 7) | 1 << 24 + (n >> 9) for n in range(4096)
@@ -18,7 +18,8 @@ _PATTERNS: Final = tuple(
 """All words with one bit in each byte."""
 
 
-class BloomFilter(FieldsInC["BloomFilter"]):
+@kernel
+class BloomFilter:
     """Thread: one adds, any may read and finds the keys that were added before."""
 
     def __init__(self, keys: int, bits_per_key: int) -> None:
@@ -28,7 +29,6 @@ class BloomFilter(FieldsInC["BloomFilter"]):
         self.left = keys
         """New keys that can still be added before false positives become more frequent."""
 
-    @in_c
     def add(self, keys: Iterable[bytes]) -> None:
         words, mask, left = self._words, self._mask, self.left
         for hashed in map(hash, keys):
@@ -38,12 +38,7 @@ class BloomFilter(FieldsInC["BloomFilter"]):
                 left -= 1
         self.left = left
 
-    @in_c
     def may_have(self, key: bytes) -> bool:
         hashed = hash(key)
         pattern = _PATTERNS[hashed >> 52]
         return self._words[hashed >> 24 & self._mask] & pattern == pattern
-
-
-EMPTY: Final = BloomFilter(1, 1)
-"""The filter of every table that does not exist. Nothing is added to it."""

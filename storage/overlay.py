@@ -18,16 +18,15 @@ Thread: the tick thread. The checkpoint thread reads frozen dictionaries, which 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from heapq import merge
-from itertools import accumulate, chain, groupby
-from operator import itemgetter
+from itertools import accumulate, chain, groupby, islice
+from operator import attrgetter, itemgetter
 from typing import Final
 
 from raftcluster import limits
 from raftcluster.errors import Rejected
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.image import Image
 from raftcluster.storage.ports import Row, TableStore, Unit, check_table, size_of
 
@@ -44,21 +43,24 @@ class _Absent(Enum):
 
 
 ABSENT: Final = _Absent.ABSENT
+_active: Final = attrgetter("active")
 
 
 class SortedKeys:
-    """Keys in sorted runs, each more than twice as long as the next. May have duplicates, and keys whose write was undone."""
+    """The keys of a layer in sorted runs, each more than twice as long as the next. May have duplicates, and keys whose write was undone."""
 
-    __slots__ = ("fresh", "runs")
+    __slots__ = ("changes", "known", "runs")
 
-    def __init__(self, keys: Iterator[bytes]) -> None:
-        self.fresh: list[bytes] = list(keys)
+    def __init__(self, changes: Changes) -> None:
+        self.changes = changes
+        self.known = 0
+        """The number of keys that the runs have. A dictionary keeps its order, so the others are its last ones."""
         self.runs: list[list[bytes]] = []
 
     def between(self, start: bytes, stop: bytes | None) -> list[Iterator[bytes]]:
         """The keys with start <= key < stop, one iterator per run that has any."""
-        if self.fresh:
-            run, self.fresh = sorted(self.fresh), []
+        if fresh := len(self.changes) - self.known:
+            run, self.known = sorted(islice(reversed(self.changes), fresh)), len(self.changes)
             while self.runs and len(self.runs[-1]) <= 2 * len(run):
                 run = sorted(self.runs.pop() + run)
             self.runs.append(run)
@@ -71,7 +73,7 @@ class SortedKeys:
         return found
 
 
-class _Layers(FieldsInC["_Layers"]):
+class _Layers:
     """The active and the frozen layer of one table."""
 
     def __init__(self, name: str) -> None:
@@ -81,11 +83,11 @@ class _Layers(FieldsInC["_Layers"]):
         self.active_keys: SortedKeys | None = None  # None until the first scan
         self.frozen_keys: SortedKeys | None = None
         self.gap: tuple[bytes, bytes] | None = None  # There is no live row with gap[0] <= key < gap[1].
+        self.is_direct = False  # Writes may bypass `put`, so no gap is remembered.
 
     def freeze(self) -> None:
         self.frozen, self.active = self.active, {}
-        if self.active_keys is not None:
-            self.frozen_keys, self.active_keys = self.active_keys, SortedKeys(iter(()))
+        self.frozen_keys, self.active_keys = self.active_keys, None
 
     def release(self) -> None:
         self.frozen = {}
@@ -104,16 +106,16 @@ class _Layers(FieldsInC["_Layers"]):
     def keys(self, start: bytes, stop: bytes | None) -> Iterator[bytes] | None:
         """The keys of both layers in order, without duplicates; None when there are none."""
         if self.active_keys is None:
-            self.active_keys = SortedKeys(iter(self.active))
+            self.active_keys = SortedKeys(self.active)
         if self.frozen_keys is None and self.frozen:
-            self.frozen_keys = SortedKeys(iter(self.frozen))
+            self.frozen_keys = SortedKeys(self.frozen)
         found = self.active_keys.between(start, stop)
         if self.frozen_keys is not None:
             found += self.frozen_keys.between(start, stop)
         return map(itemgetter(0), groupby(merge(*found))) if found else None
 
 
-class Overlay(FieldsInC["Overlay"]):
+class Overlay:
     """The tables of all state machines. The overlay alone refreshes `store`."""
 
     def __init__(self, store: TableStore) -> None:
@@ -125,8 +127,7 @@ class Overlay(FieldsInC["Overlay"]):
         self._open = False
         self.frozen = False
         """A unit is being written: from `freeze` to `release`."""
-        self.active_keys = self._frozen_keys = 0
-        """Keys in the layers of all tables."""
+        self._frozen_keys = 0
 
     # --- one operation
 
@@ -146,7 +147,8 @@ class Overlay(FieldsInC["Overlay"]):
         for layers, key, old in reversed(self._undo):
             if old is ABSENT:
                 del layers.active[key]
-                self.active_keys -= 1
+                if layers.active_keys is not None:
+                    layers.active_keys.known = min(layers.active_keys.known, len(layers.active))
             else:
                 layers.active[key] = old
             layers.gap = None
@@ -154,6 +156,11 @@ class Overlay(FieldsInC["Overlay"]):
         self._open = False
 
     # --- checkpoints
+
+    @property
+    def active_keys(self) -> int:
+        """Keys changed since the last `freeze`."""
+        return sum(map(len, map(_active, self._layers.values())))
 
     @property
     def keys(self) -> int:
@@ -165,7 +172,7 @@ class Overlay(FieldsInC["Overlay"]):
         if self._open or self.frozen:
             raise RuntimeError("a unit is under way" if self.frozen else "an operation is open")
         self.frozen = True
-        self._frozen_keys, self.active_keys = self.active_keys, 0
+        self._frozen_keys = self.active_keys
         changes = {}
         for name, layers in self._layers.items():
             layers.freeze()
@@ -189,7 +196,7 @@ class Overlay(FieldsInC["Overlay"]):
         for layers in self._layers.values():
             layers.clear()
         self.frozen = False
-        self.active_keys = self._frozen_keys = 0
+        self._frozen_keys = 0
 
     def image(self, index: int) -> Image:
         """The tables as they are now, at log index `index`, for another thread. Copies the active layer, 20 ns a key."""
@@ -216,8 +223,7 @@ class Overlay(FieldsInC["Overlay"]):
     def page(self, table: str, start: bytes, stop: bytes | None, limit: int, limit_bytes: int) -> list[Row]:
         """As `scan`, but ends with the row that reaches `limit_bytes`.
 
-        For occasional reads: it passes over the table's changed keys, 50 ns each, where a scan makes all later writes keep them
-        sorted.
+        For occasional reads: it passes over the table's changed keys, 50 ns each, where a scan sorts them.
         """
         layers = self._table(table)
         wanted, wanted_bytes = limit, limit_bytes
@@ -274,6 +280,8 @@ class Overlay(FieldsInC["Overlay"]):
     def scan_layers(self, layers: _Layers, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
         if limit <= 0:
             return []
+        if not layers.active and not layers.frozen:
+            return self._store.scan(layers.name, start, stop, limit)
         origin = None
         if (gap := layers.gap) is not None and gap[0] <= start < gap[1]:
             origin, start = gap
@@ -285,7 +293,7 @@ class Overlay(FieldsInC["Overlay"]):
         rows, passed = self._merge(layers, keys, self._stored(layers.name, start, stop, limit), limit)
         if passed >= GAP_ROWS or (passed and origin is not None):
             end = rows[0][0] if rows else stop
-            if end is not None:
+            if end is not None and not layers.is_direct:
                 layers.gap = (start if origin is None else origin, end)
         return rows
 
@@ -332,7 +340,7 @@ class Overlay(FieldsInC["Overlay"]):
             page = min(4 * page, limits.SCAN_ROWS)
 
 
-class TableReader(FieldsInC["TableReader"]):
+class TableReader:
     """A state machine's tables for queries: implements `raftcluster.machine.ReadTables`."""
 
     def __init__(self, overlay: Overlay, tables: dict[str, _Layers], store: TableStore) -> None:
@@ -340,7 +348,6 @@ class TableReader(FieldsInC["TableReader"]):
         self._tables = tables
         self._store = store
 
-    @in_c
     def get(self, table: str, key: bytes) -> bytes | None:
         """The value of `key`, or None."""
         layers = self._tables.get(table) or self._unknown(table)
@@ -354,7 +361,6 @@ class TableReader(FieldsInC["TableReader"]):
             raise _bad_key(table, key)
         return self._store.get(layers.name, key)
 
-    @in_c
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
     ) -> list[Row]:
@@ -381,7 +387,6 @@ class TableWriter(TableReader):
         super().__init__(overlay, tables, store)
         self._undo = undo
 
-    @in_c
     def put(self, table: str, key: bytes, value: bytes) -> None:
         """Set `key`. Raises `Rejected` for an invalid key or value."""
         if type(value) is not bytes or len(value) > limits.VALUE_BYTES:
@@ -389,13 +394,7 @@ class TableWriter(TableReader):
         layers = self._tables.get(table) or self._unknown(table)
         if type(key) is not bytes or not key or len(key) > limits.KEY_BYTES:
             raise _bad_key(table, key)
-        if key in layers.active:
-            self._undo.append((layers, key, layers.active[key]))
-        else:
-            self._undo.append((layers, key, ABSENT))
-            self._overlay.active_keys += 1
-            if layers.active_keys is not None:
-                layers.active_keys.fresh.append(key)
+        self._undo.append((layers, key, layers.active.get(key, ABSENT)))
         if (gap := layers.gap) is not None and gap[0] <= key < gap[1]:
             layers.gap = None
         layers.active[key] = value
@@ -406,6 +405,15 @@ class TableWriter(TableReader):
         gap = layers.gap
         self.put(table, key, b"")  # checks the key, and records how to undo the write
         layers.active[key], layers.gap = None, gap
+
+    def direct(self, table: str) -> tuple[Changes, Changes, Callable[[bytes], bytes | None]]:
+        """The active layer, the frozen one and the look-up in the store, for many reads and writes within one log entry.
+
+        The caller may set valid keys of the active layer while no write awaits its `commit`; `rollback` does not undo that.
+        """
+        layers = self._tables.get(table) or self._unknown(table)
+        layers.is_direct, layers.gap = True, None
+        return layers.active, layers.frozen, self._store.finder(layers.name)
 
 
 # Operations store the text of a rejection, so these texts must be equal on all nodes, whatever their version.

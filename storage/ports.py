@@ -10,7 +10,6 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 from raftcluster import limits
 from raftcluster.errors import Rejected
-from raftcluster.storage.bloom import BloomFilter
 
 Entry = tuple[bytes, int, int]
 """(command, index, term), in the engine's order."""
@@ -159,8 +158,8 @@ class TableStore(Protocol):
     def get(self, table: str, key: bytes) -> bytes | None:
         """The value of `key` as of the last `refresh`, or None."""
 
-    def filter(self, table: str) -> BloomFilter | None:
-        """A filter that has all keys of `table` until the next `refresh`, if there is one."""
+    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
+        """`get` for many keys of one table. Valid until the next `refresh` or `renew`."""
 
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000) -> list[Row]:
         """Rows with start <= key < stop in key order, at most `limit`, as of the last `refresh`."""

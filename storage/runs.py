@@ -12,27 +12,23 @@ table, each in a transaction of its own; then its runs are emptied and used agai
 has its key, else in the table. That holds however far a sweep has come, because a swept row stays in its runs until the end,
 or leaves all of them at once. The latter costs writes but frees pages for the table, so an idle store does it.
 
-Most reads look into one run or none: each generation has a Bloom filter, and `slots`, which give the newest run that may hold a key.
+Most reads look into one run or none: each generation has a `RunIndex`.
 
-Thread: generations are immutable except for filters and slots. The writer enters keys there before its transaction ends, so a
-concurrent view may find an ordinal that is too new for it, never one that is too old.
+Thread: generations are immutable except for their index. The writer enters keys there before its transaction ends.
 """
 
 from __future__ import annotations
 
 import time
-from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from heapq import merge
-from itertools import chain, count, islice
-from operator import itemgetter
+from itertools import count, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from raftcluster import codec
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.ports import Changes, Row
+from raftcluster.storage.rows import Change, RunIndex, merged_rows, sorted_rows
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
@@ -45,14 +41,11 @@ LEAST_RUNS: Final = 24
 _LONGEST_RUN: Final = 3  # times `run_keys`
 _SLOTS_PER_KEY: Final = 5
 _FILTER_BITS: Final = 16  # Together with the slots, this keeps nearly all absent keys out of the runs.
-_PAGE: Final = 8_192  # rows of all sources, merged at a time
-_LONG_SCAN: Final = 4_096  # rows from which merging by pages is faster than row by row
 _PART_ROWS: Final = 256  # written without a pause, ...
 _PARTS: Final = 32  # ... or more, so that a large unit has no more pauses than this
 _PAUSE_SECONDS: Final = 0.0005
-_REMOVED: Final = b"-"
+REMOVED: Final = b"-"
 _KEPT: Final = b"+"
-_key: Final = itemgetter(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,28 +93,16 @@ class RunGeneration:
 
     number: int
     runs: tuple[str, ...] = ()
-    """Database names, oldest first. A run's ordinal is its position here, from 1; at most 255."""
+    """Database names, oldest first."""
     full: bool = False
     """No more changes are added to it."""
     position: bytes | None = None
     """The last key that was swept since the store was opened."""
-    slots: bytearray = field(default_factory=lambda: bytearray(1), compare=False, repr=False)
-    """Each has the ordinal of the newest run with a key that hashes to it, or 0. A key has two, close together, and the lower one counts.
-    Their number is a power of two."""
-    filter: BloomFilter = field(default_factory=lambda: BloomFilter(1, 1), compare=False, repr=False)
+    index: RunIndex = field(default_factory=lambda: RunIndex(BloomFilter(1, 1), 0), compare=False, repr=False)
 
     def emptied(self, keys: int) -> RunGeneration:
-        """A copy with empty slots and filter for `keys` keys."""
-        slots = bytearray(1 << (keys * _SLOTS_PER_KEY).bit_length())
-        return replace(self, slots=slots, filter=BloomFilter(keys, _FILTER_BITS))
-
-    @in_c
-    def enter(self, keys: Collection[bytes], ordinal: int) -> None:
-        """Note that the run with this ordinal holds `keys`. Call it in the order of ordinals."""
-        self.filter.add(keys)
-        slots, mask = self.slots, len(self.slots) - 1
-        for hashed in map(hash, keys):
-            slots[hashed & mask] = slots[(hashed ^ hashed >> 46 & 63) & mask] = ordinal
+        """A copy with an empty index for `keys` keys."""
+        return replace(self, index=RunIndex(BloomFilter(keys, _FILTER_BITS), keys * _SLOTS_PER_KEY))
 
 
 Generations = dict[str, tuple[RunGeneration, ...]]
@@ -139,7 +120,7 @@ def encode(generations: Generations) -> bytes:
 
 
 def decode(row: bytes) -> Generations:
-    """Parse the row "runs"; slots and filters are empty. Raises `ValueError`, `TypeError` or `Rejected` for an invalid row."""
+    """Parse the row "runs"; the indexes are empty. Raises `ValueError`, `TypeError` or `Rejected` for an invalid row."""
     return {
         table: tuple(
             RunGeneration(number, tuple(f"{table}{MARK}{run}" for run in runs), full=at < len(found) - 1)
@@ -152,39 +133,15 @@ def decode(row: bytes) -> Generations:
 # --- reading
 
 
-class BufferedTable(FieldsInC["BufferedTable"]):
-    """A table with runs, as one read transaction sees it."""
-
-    def __init__(self, handle: Database, found: Sequence[RunGeneration], handles: Mapping[str, Database]) -> None:
-        """`found` are its generations, oldest first."""
-        self._handle = handle
-        self._generations = [(each.filter, each.slots, [handles[run] for run in each.runs]) for each in reversed(found)]
-        """Newest first; their runs oldest first."""
-
-    @in_c
-    def get(self, view: Transaction, key: bytes) -> bytes | None:
-        """The value of `key`, or None."""
-        for keys, slots, databases in self._generations:
-            if keys.may_have(key):
-                hashed, mask = hash(key), len(slots) - 1
-                ordinal = min(slots[hashed & mask], slots[(hashed ^ hashed >> 46 & 63) & mask])
-                for database in reversed(databases[:ordinal]):
-                    row: bytes | None = view.get(key, None, database)
-                    if row is not None:
-                        return value_of(row)
-        value: bytes | None = view.get(key, None, self._handle)
-        return value
-
-    def rows(self, view: Transaction, start: bytes, *, behind: bool = False, wanted: int = _LONG_SCAN) -> Iterator[Row]:
-        """The rows from `start` on, or behind it, in key order. `wanted`: how many most callers take."""
-        databases = [each for *_, found in self._generations for each in reversed(found)]
-        databases.append(self._handle)
-        sources = [rows_from(view, each, start, behind=behind) for each in databases]
-        if wanted < _LONG_SCAN:
-            return _merged_by_row(sources)
-        lengths = [view.stat(each)["entries"] for each in databases]
-        pages = merged(sources[::-1], _shares(_PAGE, lengths)[::-1], plain=True)
-        return ((key, value) for key, value in chain.from_iterable(pages) if value is not None)
+def table_rows(
+    view: Transaction, table: Database, found: Sequence[Database], start: bytes, *, behind: bool = False
+) -> Iterator[Row]:
+    """As `rows_from`, for a table with the runs `found`, newest first."""
+    rows = rows_from(view, table, start, behind=behind)
+    if not found:
+        return rows
+    changes = merged_rows([rows_from(view, run, start, behind=behind) for run in found], rows, REMOVED)
+    return ((key, value) for key, value in changes if value is not None)
 
 
 def rows_from(view: Transaction, database: Database, start: bytes, *, behind: bool = False) -> Iterator[Row]:
@@ -201,90 +158,23 @@ def keys_of(view: Transaction, database: Database) -> Iterator[bytes]:
     return keys
 
 
-def value_of(row: bytes) -> bytes | None:
-    """The value in a run's row; None for a removed key."""
-    return None if row == _REMOVED else row[1:]
-
-
-@in_c
-def in_order(changes: Changes) -> list[tuple[bytes, bytes | None]]:
-    """The changes, sorted by key."""
-    return sorted(changes.items(), key=_key)
-
-
-@in_c
-def run_rows(changes: Changes) -> Iterator[Row]:
-    """A run's rows for the changes, sorted by key."""
-    return ((key, _REMOVED if value is None else _KEPT + value) for key, value in sorted(changes.items(), key=_key))
-
-
-@in_c
-def changes_in(rows: list[Row]) -> list[tuple[bytes, bytes | None]]:
-    """The reverse of `run_rows`."""
-    return [(key, value_of(row)) for key, row in rows]
-
-
-def _shares(keys: int, lengths: Sequence[int]) -> list[int]:
-    """Divide `keys` among sources in proportion to their lengths, so that all reach about the same key."""
-    whole = max(1, sum(lengths))
-    return [1 + keys * each // whole for each in lengths]
-
-
-def _merged_by_row(sources: Sequence[Iterator[Row]]) -> Iterator[Row]:
-    """The newest version of every row. `sources` are runs, newest first, and the table."""
-    *found, plain = sources
-    versions = [((key, value_of(row)) for key, row in source) for source in found]
-    last = None
-    for key, value in merge(*versions, plain, key=_key):  # Equal keys keep the order of the sources.
-        if key != last:
-            last = key
-            if value is not None:
-                yield key, value
-
-
-def merged(
-    sources: Sequence[Iterator[Row]], pages: Sequence[int], *, plain: bool
-) -> Iterator[list[tuple[bytes, bytes | None]]]:
-    """The newest version of every key, None when removed, in key order, by pages. `sources` are oldest first; `pages` says how many rows
-    of each are read at a time. `plain`: the first source is the table itself."""
-    held: list[list[Row]] = [[] for _ in sources]
-    ended = [False] * len(sources)
-    while True:
-        for at, source in enumerate(sources):
-            if not ended[at]:
-                held[at].extend(islice(source, pages[at] - len(held[at])))
-                ended[at] = len(held[at]) < pages[at]
-        bounds = [rows[-1][0] for rows, end in zip(held, ended, strict=True) if not end]
-        bound = min(bounds) if bounds else None
-        found: dict[bytes, bytes | None] = {}
-        for at, rows in enumerate(held):
-            count = len(rows) if bound is None else bisect_right(rows, bound, key=_key)
-            if plain and not at:
-                found.update(rows[:count])
-            else:
-                found.update(changes_in(rows[:count]))
-            del rows[:count]
-        if found:
-            yield in_order(found)
-        if bound is None:
-            return
-
-
 # --- writing, within the transactions of the checkpoint thread
 # Generations are returned as they are once the transaction has ended; an aborted transaction changes nothing.
 
 
-def _put_in_parts(transaction: Transaction, run: Database, rows: Iterator[Row], number: int, *, append: bool) -> None:
+def _put_in_parts(
+    transaction: Transaction, run: Database, rows: Iterator[Change], number: int, *, append: bool
+) -> None:
     """Write `number` rows, with pauses for the tick thread. LMDB releases the interpreter lock for each row, but too briefly for a
     sleeping thread to take it."""
     cursor, part = transaction.cursor(run), max(_PART_ROWS, number // _PARTS)
     for written in range(0, number, part):
         if written:
             time.sleep(_PAUSE_SECONDS)
-        cursor.putmulti(islice(rows, part), append=append)
+        cursor.putmulti(cast("Iterator[Row]", islice(rows, part)), append=append)
 
 
-def put_rows(transaction: Transaction, database: Database, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+def put_rows(transaction: Transaction, database: Database, rows: Sequence[Change]) -> None:
     """Write rows, sorted by key, into a table; None removes one."""
     kept = cast("list[Row]", [row for row in rows if row[1] is not None])
     transaction.cursor(database).putmulti(kept)
@@ -324,9 +214,9 @@ def add(
         name = next(n for n in (f"{table}{MARK}{at}" for at in count()) if n not in used)
         newest = replace(newest, runs=(*newest.runs, name))
     run = handle(newest.runs[-1])
-    newest.enter(changes, len(newest.runs))
+    newest.index.enter(changes, len(newest.runs))
     is_empty = not transaction.stat(run)["entries"]
-    _put_in_parts(transaction, run, run_rows(changes), len(changes), append=is_empty)
+    _put_in_parts(transaction, run, sorted_rows(changes, _KEPT, REMOVED), len(changes), append=is_empty)
     if not older and len(newest.runs) >= most and is_full(newest.runs[-1]):
         newest = replace(newest, full=True)
     return (*older, newest)
@@ -349,19 +239,14 @@ def sweep(
     *,
     drain: bool = False,
 ) -> tuple[RunGeneration | None, int]:
-    """Move the next slice of about `keys` keys into the table. Returns the rest of the generation, None at its end, and the number
+    """Move the next slice of `keys` keys into the table. Returns the rest of the generation, None at its end, and the number
     of moved keys. With `drain` they are deleted from the runs."""
     start = generation.position
     sources = [
-        rows_from(transaction, handles[run], start or b"\0", behind=start is not None) for run in generation.runs
+        rows_from(transaction, handles[run], start or b"\0", behind=start is not None)
+        for run in reversed(generation.runs)
     ]
-    lengths = [transaction.stat(handles[run])["entries"] for run in generation.runs]
-    found: list[tuple[bytes, bytes | None]] = []
-    # Scattered keys fill the slice with one page. Runs that were written in key order give a page each.
-    for page in merged(sources, _shares(keys, lengths), plain=False):
-        found += page
-        if len(found) + len(page) > keys:
-            break
+    found = list(islice(merged_rows(sources, iter(()), REMOVED), max(1, keys)))
     if not found:
         return None, 0
     put_rows(transaction, handles[table], found)

@@ -34,12 +34,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster import failpoints, limits
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.storage import disk, runs
-from raftcluster.storage.bloom import EMPTY, BloomFilter
+from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import Environment, LmdbError, database_names
 from raftcluster.storage.ports import Chunk, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
-from raftcluster.storage.runs import BufferedTable, Generations, RunGeneration
+from raftcluster.storage.rows import RowFinder, sorted_rows
+from raftcluster.storage.runs import Generations, RunGeneration
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
@@ -60,9 +60,13 @@ CLOSE_SECONDS: Final = 5.0  # for sweeping runs; the next process continues
 SWEEP_DEBT: Final = 8  # slices that a sweep may be late before units wait for it
 FILTER_KEYS: Final = 32_000_000  # Larger tables have no filter, which would take 32 MB.
 FILTER_BITS: Final = 8
+RECENT_ROWS: Final = 64  # that a view keeps in memory, ...
+RECENT_KEY_BYTES: Final = 16  # ... if their keys are shorter, as those of settings and cursors, ...
+RECENT_VALUE_BYTES: Final = 1024  # ... and their values no longer
 
 logger = logging.getLogger(__name__)
 
+_NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]
 _Job = tuple[Unit, _Done] | tuple[int, bytes, Iterable[Chunk], _Done]
 
@@ -78,30 +82,32 @@ class _State(NamedTuple):
     """Each has all keys of its table and of the table's runs, also those of the next unit."""
 
 
-class _View(FieldsInC["_View"]):
+class _View:
     """One durable state of the tables, in a read transaction. The store translates LMDB's errors. Thread: one at a time."""
 
     def __init__(self, transaction: Transaction, state: _State) -> None:
         handles = self.handles = state.handles
         self.transaction, self.filters = transaction, state.filters
-        self.buffered = {
-            table: BufferedTable(handles[table], found, handles) for table, found in state.generations.items()
+        self.generations = {
+            table: [(each.index, [handles[run] for run in each.runs]) for each in reversed(found)]
+            for table, found in state.generations.items()
         }
+        """Of the tables with runs: newest first, their runs oldest first."""
+        self.finders: dict[str, Callable[[bytes], bytes | None]] = {}
+        self.recent: dict[tuple[str, bytes], bytes | None] = {}
+        """Each log entry reads the same few rows, and a view never changes."""
         self.reached = _reached(transaction, handles[CHECKPOINT])
         """(log index, anchor)"""
 
     def abort(self) -> None:
+        self.recent.clear()
         self.transaction.abort()
 
     def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
-        handle = self.handles.get(table)
-        if handle is None or limit <= 0:
+        if table not in self.handles or limit <= 0:
             return []
         begin = start[: limits.KEY_BYTES]
-        if table in self.buffered:
-            rows = self.buffered[table].rows(self.transaction, begin, behind=begin < start, wanted=limit)
-        else:
-            rows = runs.rows_from(self.transaction, handle, begin, behind=begin < start)
+        rows = self.rows(table, begin, behind=begin < start)
         if stop is not None:
             rows = takewhile(lambda row: row[0] < stop, rows)
         return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
@@ -109,18 +115,17 @@ class _View(FieldsInC["_View"]):
     def tables(self) -> list[str]:
         return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
 
-    def rows(self, table: str) -> Iterator[Row]:
-        """All rows in key order."""
-        if table in self.buffered:
-            return self.buffered[table].rows(self.transaction, b"\0")
-        return runs.rows_from(self.transaction, self.handles[table], b"\0")
+    def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
+        """The rows from `start` on, or behind it, in key order."""
+        found = [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
+        return runs.table_rows(self.transaction, self.handles[table], found, start, behind=behind)
 
     def counts(self) -> Mapping[str, int]:
         """Table -> rows, without the tables that have runs."""
         return {
             table: self.transaction.stat(self.handles[table])["entries"]
             for table in self.tables()
-            if table not in self.buffered
+            if table not in self.generations
         }
 
 
@@ -183,23 +188,28 @@ class LmdbTableStore:
         with self._env.reading() as transaction:
             return int.from_bytes(transaction.get(LOG, b"", self._meta))
 
-    @in_c
     def get(self, table: str, key: bytes) -> bytes | None:
         """1.1 us; less for absent keys with a filter, more for keys in runs. Raises `StorageFailed` for damaged pages."""
-        view = self._view
-        if table in view.filters and type(key) is bytes and not view.filters[table].may_have(key):
-            return None
-        try:
-            if table in view.buffered:
-                return view.buffered[table].get(view.transaction, key)
-            return view.transaction.get(key, None, view.handles[table]) if table in view.handles else None
-        except LmdbError as error:
-            raise self._env.refusal(error) from error
+        recent = self._view.recent
+        if len(key) >= RECENT_KEY_BYTES:
+            return self.finder(table)(key)
+        if (table, key) in recent:
+            return recent[table, key]
+        value = self.finder(table)(key)
+        if len(recent) < RECENT_ROWS and len(value or b"") <= RECENT_VALUE_BYTES:
+            recent[table, key] = value
+        return value
 
-    @in_c
-    def filter(self, table: str) -> BloomFilter | None:
+    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
         view = self._view
-        return view.filters.get(table) if table in view.handles else EMPTY
+        if table not in view.handles:
+            return _NO_ROWS.get
+        if table not in view.finders:
+            found = view.handles[table], view.filters.get(table), view.generations.get(table, [])
+            view.finders[table] = RowFinder(
+                view.transaction.get, *found, runs.REMOVED, LmdbError, self._env.refusal
+            ).get
+        return view.finders[table]
 
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
@@ -376,7 +386,7 @@ class LmdbTableStore:
                         generations[table] = runs.add(transaction, open_database, table, found, changes, most, length)
                         due += runs.due(transaction, handles, generations[table][0], len(changes), most * length)
                     else:  # Neighbouring keys share pages, so sorting saves page copies.
-                        runs.put_rows(transaction, handle, runs.in_order(changes))
+                        runs.put_rows(transaction, handle, list(sorted_rows(changes, b"", None)))
                     if table in filters:
                         # Also into a full one: a view of this unit may begin before its state is published.
                         filters[table].add(changes)
@@ -530,12 +540,12 @@ class LmdbTableStore:
     def _load_runs(
         self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
     ) -> tuple[RunGeneration, ...]:
-        """The generations of `table` with their filters and slots filled."""
+        """The generations of `table` with their indexes filled."""
         room = self._bounds.generation_keys(transaction.stat(handles[table])["entries"])
         loaded = tuple(each.emptied(room) for each in found)
         for generation in loaded:
             for ordinal, run in enumerate(generation.runs, 1):
-                generation.enter(list(runs.keys_of(transaction, handles[run])), ordinal)
+                generation.index.enter(list(runs.keys_of(transaction, handles[run])), ordinal)
         return loaded
 
     def _begin(self) -> _View:

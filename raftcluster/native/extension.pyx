@@ -103,9 +103,7 @@ cdef new_named_tuple(type kind, tuple fields):
 
 
 include "storage/bloom.pxi"
-include "storage/runs.pxi"
-include "storage/tables.pxi"
-include "storage/overlay.pxi"
+include "storage/rows.pxi"
 include "raftcluster/machines/greylist/rules.pxi"
 include "raftcluster/greylist/addresses.pxi"
 include "raftcluster/greylist/lists/index.pxi"
@@ -114,5 +112,5 @@ include "raftcluster/greylist/api.pxi"
 include "raftcluster/server/protocol.pxi"
 include "raftcluster/server/policy/batch_io.pxi"
 include "raftcluster/server/policy/protocol.pxi"
-include "raftcluster/machines/greylist/machine.pxi"
+include "raftcluster/machines/greylist/batch.pxi"
 include "raftcluster/node/activity.pxi"

@@ -6,7 +6,6 @@ from random import Random
 from raftcluster.errors import RaftclusterError
 from raftcluster.greylist import addresses
 from raftcluster.machines.greylist import rules
-from raftcluster.storage import runs
 
 chance = Random()
 
@@ -31,18 +30,10 @@ def client():
     return ".".join(chance.choices(octets, k=chance.choice([3, 4, 4, 4, 5]))), chance.randint(0, 32), 64
 
 
-def changes():
-    keys = [joined([b"\0", b"a", b"\xff", b"12345678"], 5) + b"\0" for _ in range(chance.randrange(12))]
-    return [{key: chance.choice([None, b"", b"-", b"value"]) for key in keys}]
-
-
 ARGUMENTS = {
     addresses.simple_sender: sender,
     rules.network_of: client,
     rules.key_of: lambda: [chance.randbytes(chance.randrange(400))],
-    runs.in_order: changes,
-    runs.run_rows: changes,
-    runs.changes_in: lambda: [list(runs.run_rows(*changes()))],
 }
 
 if __name__ == "__main__":
@@ -55,4 +46,4 @@ if __name__ == "__main__":
                 result = function(*arguments)
             except RaftclusterError as error:
                 result = error
-            print(function.__name__, ascii(arguments), ascii(list(result) if function is runs.run_rows else result))
+            print(function.__name__, ascii(arguments), ascii(result))

@@ -49,7 +49,7 @@ def test_an_outdated_build_is_not_used(tmp_path):
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
         shutil.copytree(checkout.ROOT / folder, tmp_path / folder, symlinks=True, ignore=changing)
-    (tmp_path / "storage/runs.pxi").write_text("")
+    (tmp_path / "storage/rows.pxi").write_text("")
     code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import raftcluster; print(raftcluster.EXTENSION_STATE)"
     with start("on", "-c", code) as command:
         assert command.stdout.read().startswith("outdated")

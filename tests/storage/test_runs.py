@@ -20,6 +20,7 @@ from raftcluster import limits
 from raftcluster.errors import StorageFailed
 from raftcluster.storage import runs, tables
 from raftcluster.storage.ports import Unit
+from raftcluster.storage.rows import merged_rows, sorted_rows
 from raftcluster.storage.tables import LmdbTableStore
 from tests.support.helpers import SEED, eventually
 
@@ -27,20 +28,18 @@ SMALL = runs.RunBounds(burst_keys=50, burst_share=2, run_keys=200, runs=3, slice
 ROWS = st.dictionaries(st.binary(min_size=1, max_size=2), st.none() | st.binary(max_size=2), max_size=30)
 
 
-@given(layers=st.lists(ROWS, min_size=1, max_size=5), plain=st.booleans(), page=st.integers(1, 8))
+@given(layers=st.lists(ROWS, min_size=1, max_size=5), plain=st.booleans())
 def test_merging_yields_the_newest_version_of_every_key_in_order(
-    layers: list[dict[bytes, bytes | None]], plain: bool, page: int
+    layers: list[dict[bytes, bytes | None]], plain: bool
 ) -> None:
     if plain:
         layers[0] = {key: value or b"" for key, value in layers[0].items()}
     wanted: dict[bytes, bytes | None] = {}
-    sources: list[Iterator[tuple[bytes, bytes]]] = []
-    for at, layer in enumerate(layers):
+    for layer in layers:
         wanted.update(layer)
-        bare = plain and not at
-        sources.append(iter(sorted((k, v or b"") for k, v in layer.items()) if bare else runs.run_rows(layer)))
-    pages = list(runs.merged(sources, [1 + page * at % 8 for at in range(len(sources))], plain=plain))
-    assert [row for rows in pages for row in rows] == sorted(wanted.items(), key=lambda row: row[0])
+    table = sorted_rows(layers.pop(0) if plain else {}, b"", None)
+    found = [sorted_rows(layer, b"+", runs.REMOVED) for layer in reversed(layers)]
+    assert list(merged_rows(found, table, runs.REMOVED)) == sorted(wanted.items(), key=lambda row: row[0])
 
 
 @given(
@@ -223,7 +222,7 @@ def test_a_full_filter_is_replaced(written: Written) -> None:
     seen = []
     for _ in range(60):
         written.burst(150)
-        found = written.store.filter("a.one")
+        found = written.store._view.filters["a.one"]
         assert all(map(found.may_have, written.rows))
         if found not in seen:
             seen.append(found)
@@ -232,11 +231,11 @@ def test_a_full_filter_is_replaced(written: Written) -> None:
 
 
 def test_a_filter_that_few_changes_have_filled_is_dropped(written: Written) -> None:
-    written.store.filter("a.one").left = 15
+    written.store._view.filters["a.one"].left = 15
     written.burst(10)
-    assert all(map(written.store.filter("a.one").may_have, written.rows))
+    assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
     written.burst(30)
-    assert written.store.filter("a.one") is None
+    assert written.store._view.filters.get("a.one") is None
     written.check()
 
 
@@ -252,7 +251,7 @@ def test_a_view_finds_new_keys_before_their_state_is_published(
             store.refresh()
             seen.append({key: store.get("a.one", key) for key in rows})
 
-    store.filter("a.one").left = 0
+    store._view.filters["a.one"].left = 0
     monkeypatch.setattr(tables.failpoints, "reach", read)
     if point == "tables.commit.after":
         store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)

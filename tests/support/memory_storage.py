@@ -276,8 +276,8 @@ class MemoryTables(_Health):
         view = self._view.get(table)
         return None if view is None else view.rows.get(key)
 
-    def filter(self, table: str) -> None:
-        return None
+    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
+        return lambda key: self.get(table, key)
 
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS

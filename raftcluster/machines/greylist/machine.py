@@ -32,7 +32,7 @@ from __future__ import annotations
 from functools import lru_cache
 from itertools import chain
 from struct import Struct, error
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from raftcluster import codec, limits
 from raftcluster.codec import Value
@@ -56,6 +56,7 @@ from raftcluster.machines.greylist.aliases import (
     read_related,
     standing_of,
 )
+from raftcluster.machines.greylist.batch import CheckBatch, DirectTables, open_batch
 from raftcluster.machines.greylist.clients import ALLOWED, CLIENTS, decode_client, inspect_allowed, inspect_client
 from raftcluster.machines.greylist.expiry import EXPIRY, RECORDS, Due
 from raftcluster.machines.greylist.record import (
@@ -75,7 +76,6 @@ from raftcluster.machines.greylist.selection import Selection
 from raftcluster.machines.greylist.settings import Settings, SettingsRevision, Waits, check_names
 from raftcluster.machines.greylist.tombstones import FORGOTTEN, inspect_forgotten
 from raftcluster.machines.trail import ACTS
-from raftcluster.native import in_c
 
 NAME: Final = "greylist"
 SETTINGS: Final = "settings"
@@ -136,8 +136,8 @@ class GreylistMachine(GatedMachine):
         self._has_aliases = False
         """The gate has shown them in this entry."""
         self._new_aliases = 0
+        self._batch: CheckBatch | None = None
 
-    @in_c
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         if type(command) is bytes:
             return self._check(command, tables, time)
@@ -171,12 +171,21 @@ class GreylistMachine(GatedMachine):
             raise Rejected("malformed greylist command", subject=NAME) from error
         raise Rejected(f"the greylist knows no command {command[0]!a:.40}", subject=NAME)
 
-    @in_c
+    def apply_many(self, commands: list[Value], start: int, tables: Tables, time: int) -> list[bytes]:
+        """The results of the usual checks from `start` on: see `batch`."""
+        if type(commands[start]) is not bytes:
+            return []
+        if self._batch is None:
+            self._batch = self._open_batch(tables, time)
+        results, aliases = self._batch.apply(commands, start)
+        self._new_aliases += aliases
+        return results
+
     def tick(self, tables: Tables, time: int) -> None:
         """Write what the entry's checks shared, then look at expired records."""
         due, counts = self._due, self._counts
         self._current, self._due, self._first_attempts, self._counts = None, {}, {}, {}
-        aliases, self._new_aliases, self._has_aliases = self._new_aliases, 0, False
+        aliases, self._new_aliases, self._has_aliases, self._batch = self._new_aliases, 0, False, None
         if aliases:
             count_aliases(tables, aliases)
         checks = 0
@@ -194,6 +203,12 @@ class GreylistMachine(GatedMachine):
         _INSPECTIONS[table](key, value)
 
     # --- checks
+
+    def _open_batch(self, tables: Tables, time: int) -> CheckBatch:
+        flags = check.FLAGS & ~check.ANSWERED
+        flags |= (check.ALIASED | check.REPEATED) * (not self.gate.is_hidden("greylist table", ALIASES))
+        flags |= check.ACCESS_LINE * (not self.gate.is_hidden("greylist setting", "access_line_delay"))
+        return open_batch(cast(DirectTables, tables), time, read_settings(tables), flags, self._due, self._counts)
 
     def _check(self, command: bytes, tables: Tables, time: int) -> Value:
         try:
@@ -400,7 +415,7 @@ class GreylistMachine(GatedMachine):
         expected: Value,
         node: Value,
     ) -> int:
-        self._current = None
+        self._current = self._batch = None
         self._first_attempts = {}
         revision, values = _unpack_settings(tables.get(SETTINGS, _CURRENT))
         check_names(changes, self.gate)

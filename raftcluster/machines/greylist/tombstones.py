@@ -37,7 +37,7 @@ ENTRY_ROWS: Final = 64  # rows per log entry
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"
 _SWEEP: Final = b"sweep"
-_TRIPLET: Final = b"t"
+TRIPLET: Final = b"t"
 _OTHER: Final = b"s"
 
 
@@ -115,7 +115,7 @@ def sweep(tables: Tables, time: int, budget: int) -> None:
 def tombstone_key(selection: Selection) -> bytes:
     """The key of a selection's tombstone."""
     if selection.key is not None:
-        return _TRIPLET + selection.key
+        return TRIPLET + selection.key
     return _OTHER + blake2b(codec.pack(selection.named), digest_size=16).digest()
 
 
@@ -127,7 +127,7 @@ def read_tombstone(tables: ReadTables, key: bytes) -> GreylistTombstone | None:
 
 def is_forgotten(tables: ReadTables, key: bytes, time: int) -> bool:
     """True if the triplet with this key was forgotten by name, at most one life ago."""
-    stone = read_tombstone(tables, _TRIPLET + key)
+    stone = read_tombstone(tables, TRIPLET + key)
     return stone is not None and time < stone.until
 
 
@@ -136,15 +136,13 @@ class ActiveTombstones:
 
     def __init__(self, tables: ReadTables, time: int) -> None:
         self._tables, self._time = tables, time
-        stones = [
-            GreylistTombstone.unpack(row) for _, row in tables.scan(FORGOTTEN, _OTHER, _TRIPLET, limit=OTHERS_MAX)
-        ]
+        stones = [GreylistTombstone.unpack(row) for _, row in tables.scan(FORGOTTEN, _OTHER, TRIPLET, limit=OTHERS_MAX)]
         self._patterns = [stone for stone in stones if time < stone.until]
 
     def covers(self, key: bytes, first: int, triplet: bytes) -> bool:
         """True if a copy of a record with its first attempt at `first` is forgotten. One without addresses may match any pattern, so all
         patterns cover it."""
-        stone = read_tombstone(self._tables, _TRIPLET + key)
+        stone = read_tombstone(self._tables, TRIPLET + key)
         if stone is not None and self._time < stone.until and first < stone.before:
             return True
         return bool(self._patterns) and any(
@@ -179,7 +177,7 @@ def _forget_record(tables: Tables, key: bytes, row: bytes | None, time: int) -> 
 def _make_room(tables: Tables, kind: bytes, time: int) -> None:
     """Count one more tombstone of this kind, after deleting ended ones if there are too many."""
     held = list(_COUNTS.unpack(tables.get(STATE, _HELD) or bytes(_COUNTS.size)))
-    at, most = (0, TRIPLETS_MAX) if kind == _TRIPLET else (1, OTHERS_MAX)
+    at, most = (0, TRIPLETS_MAX) if kind == TRIPLET else (1, OTHERS_MAX)
     if held[at] >= most:
         for key, row in tables.scan(FORGOTTEN, kind, bytes([kind[0] + 1]), limit=most):
             stone = GreylistTombstone.unpack(row)
