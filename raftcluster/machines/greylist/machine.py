@@ -29,6 +29,7 @@ because a snapshot may replace the tables between two entries.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
 from itertools import chain
 from struct import Struct, error
@@ -176,8 +177,9 @@ class GreylistMachine(GatedMachine):
         if type(commands[start]) is not bytes:
             return []
         if self._batch is None:
-            self._batch = self._open_batch(tables, time)
-        results, aliases = self._batch.apply(commands, start)
+            with suppress(Exception):  # `apply` makes a result of settings that cannot be read.
+                self._batch = self._open_batch(tables, time)
+        results, aliases = self._batch.apply(commands, start) if self._batch else ([], 0)
         self._new_aliases += aliases
         return results
 
