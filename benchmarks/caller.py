@@ -1,191 +1,208 @@
-"""`python -m benchmarks.caller DIRECTORY POLICY`: a node with its embedded callers, driven by JSON lines on standard input, and
-with a policy server at the address POLICY and a worker socket in its directory. With `--no-checkpoints` behind it, a node that
-makes one a quarter of a minute after its start, and the next one as long after it: nothing leaves its memory but for the log.
+"""`python -m benchmarks.caller`: a node with embedded callers, driven by JSON lines. It also runs on the code of earlier releases.
 
-`python -m benchmarks.caller SOCKET`: a worker process at that worker socket, which takes the same `run`.
+    [directory, listen, first node, token, name server]  -> the state of the extension; see `create`
+    ["status"]                                           -> the node's status
+    ["invite", name]                                     -> a token
+    ["configure"]                                        -> the revision of `SETTINGS`
+    ["run", in flight, seconds, warm-up, word, file]     -> "begin", "end", then the result
 
-    ["status"]                                          -> the node's status
-    ["invite", name]                                    -> a token
-    ["run", in flight, seconds, warm-up, name, mix]     -> "begin", "end", then the result
-    ["fill", number]                                    -> so many triplets, when they are there
-
-The mix says what is asked about: "new" triplets, "returning" ones four times of five, or a few "hot" ones.
-
-A run is a closed loop: whenever a check is answered, on the node's own tick thread, the next one is submitted.
+Its argument says how the callers ask: `submit` or `check_many`. Without a name server the node writes no mail log either.
 """
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
-import queue
 import sys
+import threading
 import time
-from collections import Counter
-from functools import partial
-from itertools import count
-from random import Random
-from typing import Any
+from array import array
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from itertools import starmap
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, Final
 
-from benchmarks.filling import DAY_MS, bring, cluster_now
-from benchmarks.load import sender_word
-from raftcluster import Node, Service, Worker
-from raftcluster.consensus import ports, replica
+import raftcluster
+from benchmarks.mail import DELAY, Fields, Stream
+from benchmarks.objects.loop import DEADLINE_SECONDS, reply
+from raftcluster import Node, Service, StateMachine, Verdict, malloc
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.greylist.verdict import Verdict
-from tests.support.helpers import eventually
 
-RECIPIENT = "recipient@example.test"
-CLIENT = "192.0.2.7"
-WORKERS = "workers.sock"
-RETRY_SECONDS = 0.05
-RETURNING = 0.8
-HOT = 100
-DRAIN_SECONDS = 20.0
-NO_CHECKPOINTS = "--no-checkpoints"
-WITHOUT_SECONDS = 15.0
-WITHOUT_KEYS = 10**9
-DEADLINE_SECONDS = 10.0  # as the client of the rivals
+SETTINGS: Final = {"delay": DELAY, "on_unavailable": "defer"}
+"""The second one makes an answer that the cluster has not decided visible to a policy client."""
+LISTS: Final = 2
+"""Threads of a node that call `check_many`, each with its share of the checks in flight."""
+BLOCK: Final = 256
+"""Mails that are made at once for `submit`."""
+KEPT_LATENCIES: Final = 100_000
+RETRY_SECONDS: Final = 0.05
+
+
+class Loop:
+    """One run of a closed loop. A caller ends at its first error, which counts also outside the measured time."""
+
+    def __init__(self, node: Node, stream: Stream) -> None:
+        self.greylist: Any = node.greylist  # That of the release which runs this.
+        self._stream = stream
+        self.is_stopping = False
+        self.ready: deque[Fields] = deque()
+        self.latencies = array("f")
+        self.passed, self.making_seconds = 0, 0.0
+        self.ended: SimpleQueue[str] = SimpleQueue()
+        self._making = threading.Lock()
+
+    def take(self, count: int, shape: Callable[..., Any] | None = None) -> list[Any]:
+        """The next mails. The processor time for them is that of the load, not of the node."""
+        with self._making:
+            begun = time.thread_time()
+            mails = self._stream.take(count)
+            if shape:
+                mails = [*starmap(shape, mails)]
+            self.making_seconds += time.thread_time() - begun
+        return mails
+
+    def submit(self, in_flight: int) -> int:
+        """Start callers that submit their next check from the answer to the last. Returns their number."""
+        for _ in range(in_flight):
+            _Slot(self).step()
+        return in_flight
+
+    def check_many(self, in_flight: int) -> int:
+        """Start threads that ask about lists. Returns their number."""
+        sizes = shares(in_flight, LISTS)
+        for size in sizes:
+            threading.Thread(target=self._ask_lists, args=(size,), daemon=True).start()
+        return len(sizes)
+
+    def _ask_lists(self, size: int) -> None:
+        from raftcluster import Mail  # Earlier releases have none.
+
+        error = ""
+        while not self.is_stopping and not error:
+            mails = self.take(size, Mail)
+            begun = time.perf_counter()
+            try:
+                verdicts = self.greylist.check_many(mails, deadline=DEADLINE_SECONDS)
+            except RaftclusterError as failure:
+                error = str(failure)
+            else:
+                self.latencies += array("f", [time.perf_counter() - begun]) * size
+                self.passed += [verdict.action for verdict in verdicts].count("pass")
+                error = ", ".join({verdict.reason for verdict in verdicts if verdict.degraded})
+        self.ended.put(error)
+
+    def run(self, callers: int, seconds: float, warm_up: float) -> None:
+        """Print "begin", "end" and the result."""
+
+        def counts() -> tuple[int, int, float, float]:
+            return len(self.latencies), self.passed, self.making_seconds, time.perf_counter()
+
+        time.sleep(warm_up)
+        reply("begin")
+        before = counts()
+        time.sleep(seconds)
+        after = counts()
+        reply("end")
+        self.is_stopping = True
+        errors = Counter(filter(None, [self.ended.get(timeout=2 * DEADLINE_SECONDS) for _ in range(callers)]))
+        checks, passed, making, elapsed = (late - early for early, late in zip(before, after, strict=True))
+        step = int(checks) // KEPT_LATENCIES + 1
+        kept = Counter(float(f"{latency * 1e6:.3g}") for latency in self.latencies[before[0] : after[0] : step])
+        result = {"checks": checks, "passed": passed, "sent": self._stream.sent, "seconds": elapsed, "errors": errors}
+        reply({**result, "making_seconds": making, "microseconds": [(each, step * kept[each]) for each in kept]})
 
 
 class _Slot:
-    """One caller, with one check in flight. Its work is in one function, because it shares the cores with the node."""
+    """One caller of `submit`. Its work is in one function, because it shares the cores with the node."""
 
     __slots__ = ("_begun", "_loop")
 
     def __init__(self, loop: Loop) -> None:
-        self._loop = loop
-        self._begun = 0.0
+        self._loop, self._begun = loop, 0.0
 
     def step(self, verdict: Verdict | None = None, error: RaftclusterError | None = None) -> None:
         """Count the answer, if one is given, and submit the next check."""
         loop, now = self._loop, time.perf_counter()
-        if verdict is not None or error is not None:
-            if verdict is None or verdict.degraded or verdict.reason not in loop.reasons:
-                loop.errors[verdict.reason if verdict else str(error)] += 1
-                loop.ended.put(self)
-                return
-            if loop.measuring:
-                loop.latencies.append(now - self._begun)
-            if loop.stopping:
-                loop.ended.put(self)
-                return
+        if verdict is not None and not verdict.degraded:
+            loop.latencies.append(now - self._begun)
+            loop.passed += verdict.action == "pass"
+        elif verdict or error:
+            loop.ended.put(verdict.reason if verdict else str(error))
+            return
+        if loop.is_stopping:
+            loop.ended.put("")
+            return
+        try:
+            fields = loop.ready.popleft()
+        except IndexError:
+            fields, *rest = loop.take(BLOCK)
+            loop.ready += rest
+        client, name, sender, recipient, _, _, _, helo = fields
         self._begun = now
-        sender = f"{loop.word}{next(loop.numbers)}@sender.example"
-        loop.submit(self.step, client=CLIENT, sender=sender, recipient=RECIPIENT, deadline=DEADLINE_SECONDS)
+        loop.greylist.submit(
+            self.step,
+            client=client,
+            client_name=name,
+            sender=sender,
+            recipient=recipient,
+            helo=helo,
+            deadline=DEADLINE_SECONDS,
+        )
 
 
-class Loop:
-    """One run. Answers come on the tick thread, everything else happens on the main thread."""
+def shares(total: int, parts: int) -> list[int]:
+    """Equal as far as possible."""
+    return [total // parts + (part < total % parts) for part in range(parts)]
 
-    def __init__(self, node: Node | Worker, in_flight: int, name: str, mix: str = "new") -> None:
-        self._in_flight = in_flight
-        self._random = Random(name)
-        self._seen = 0
-        self.submit = node.greylist.submit
-        self.word = sender_word(name)
-        self.numbers = count(1) if mix == "new" else iter({"returning": self._returning, "hot": self._hot}[mix], 0)
-        self.reasons = ("new",) if mix == "new" else ("new", "early", "waited", "known")
-        self.measuring = False
-        self.stopping = False
-        self.ended: queue.SimpleQueue[_Slot] = queue.SimpleQueue()  # while it runs: those that failed
-        self.latencies: list[float] = []
-        self.errors: Counter[str] = Counter()
 
-    def _returning(self) -> int:
-        """As much mail comes from known senders; of those, any that was seen."""
-        if self._seen and self._random.random() < RETURNING:
-            return self._random.randint(1, self._seen)
-        self._seen += 1
-        return self._seen
+def create(directory: str, listen: str, first: str, token: str, machines: Sequence[StateMachine] = ()) -> None:
+    """Make a node's directory: that of a new cluster, or with a token that of a member."""
+    name = Path(directory).name
+    if token:
+        raftcluster.join(directory, address=first, token=token, node=name, listen=listen, machines=machines)
+    else:
+        raftcluster.init(directory, cluster="benchmark", node=name, listen=listen)
 
-    def _hot(self) -> int:
-        return self._random.randint(1, HOT)
 
-    def _wait(self, seconds: float) -> None:
-        """Let it run; what failed is tried again after a moment, from here, so that no failure repeats itself at once."""
-        end = time.perf_counter() + seconds
-        while (left := end - time.perf_counter()) > 0:
-            try:
-                slot = self.ended.get(timeout=left)
-            except queue.Empty:
-                return
+def invite(invitation: Callable[[str], object], name: str) -> str:
+    """A token, as soon as the genesis of a new cluster is applied."""
+    end = time.monotonic() + DEADLINE_SECONDS
+    while True:
+        try:
+            return str(invitation(name))
+        except Unavailable:
+            if time.monotonic() > end:
+                raise
             time.sleep(RETRY_SECONDS)
-            slot.step()
-
-    def run(self, seconds: float, warm_up: float) -> dict[str, Any]:
-        for _ in range(self._in_flight):
-            _Slot(self).step()
-        self._wait(warm_up)
-        say("begin")
-        begun = time.perf_counter()
-        self.measuring = True
-        self._wait(seconds)
-        self.measuring = False
-        elapsed = time.perf_counter() - begun
-        say("end")
-        self.stopping = True
-        for _ in range(self._in_flight):
-            self.ended.get(timeout=DRAIN_SECONDS)
-        microseconds = Counter(float(f"{latency * 1e6:.3g}") for latency in self.latencies)
-        return {
-            "checks": len(self.latencies),
-            "seconds": elapsed,
-            "microseconds": sorted(microseconds.items()),
-            "errors": dict(self.errors),
-        }
-
-
-def say(value: object) -> None:
-    print(json.dumps(value, default=str), flush=True)
-
-
-def invite(node: Node, name: str) -> str:
-    """A token; "" while the genesis of a new cluster is not applied yet."""
-    try:
-        return str(node.members.invite(name))
-    except Unavailable:
-        return ""
 
 
 def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    if len(sys.argv) == 2:
-        with Worker(sys.argv[1]) as worker:
-            worker.about()
-            serve(worker)
-        return
-    if NO_CHECKPOINTS in sys.argv:
-        without_checkpoints()
-    with Service(sys.argv[1], policy=sys.argv[2], workers=f"{sys.argv[1]}/{WORKERS}", dedicated=True) as service:
-        service.node.config.local.set("local/maillog/enabled", False)  # the rivals write no line about each check
-        serve(service.node)
-
-
-def without_checkpoints() -> None:
-    """Of all nodes of this process, from now on."""
-    vars(replica).update(
-        Timing=partial(ports.Timing, checkpoint=WITHOUT_SECONDS),
-        Bounds=partial(ports.Bounds, checkpoint_keys=WITHOUT_KEYS, overlay_keys=WITHOUT_KEYS),
-    )
-
-
-def serve(node: Node | Worker) -> None:
-    """Do what standard input says, until it ends."""
-    say("open")
-    for line in sys.stdin:
-        match json.loads(line):
-            case ["status"] if isinstance(node, Node):
-                say(node.status())
-            case ["invite", name] if isinstance(node, Node):
-                say(eventually(partial(invite, node, name), what="the first node is a member"))
-            case ["fill", number] if isinstance(node, Node):
-                bring(node, 0, number, cluster_now(node) + DAY_MS)
-                say(number)
-            case ["run", in_flight, seconds, warm_up, name, mix]:
-                say(Loop(node, in_flight, name, mix).run(seconds, warm_up))
-            case other:
-                raise SystemExit(f"what is {other!r}?")
+    directory, listen, first, token, name_server = json.loads(sys.stdin.readline())
+    create(directory, listen, first, token)
+    malloc.lean()  # As in `serve`; earlier releases lack the argument `dedicated`.
+    with malloc.rare_collections(), Service(directory, policy=None, nameservers=name_server or "none") as service:
+        node = service.node
+        if not name_server:
+            node.config.local.set("local/maillog/enabled", False)
+        reply(raftcluster.EXTENSION_STATE)
+        for line in sys.stdin:
+            match json.loads(line):
+                case ["status"]:
+                    reply(node.status())
+                case ["invite", name]:
+                    reply(invite(node.members.invite, name))
+                case ["configure"]:
+                    reply(node.greylist.configure(SETTINGS, deadline=DEADLINE_SECONDS))
+                case ["run", in_flight, seconds, warm_up, word, file]:
+                    loop = Loop(node, Stream(Path(file), word))
+                    gc.freeze()  # The node's collections must not pay for the prepared mail.
+                    loop.run(getattr(loop, sys.argv[1])(in_flight), seconds, warm_up)
+                case other:
+                    raise SystemExit(f"unknown request {other!r}")
 
 
 if __name__ == "__main__":

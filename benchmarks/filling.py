@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
 
@@ -10,7 +9,6 @@ from raftcluster import Node
 from raftcluster.errors import RaftclusterError
 from raftcluster.machines.greylist.record import Record
 from raftcluster.machines.greylist.rules import Triplet, key_of
-from raftcluster.storage import tables
 
 BATCH: Final = 500
 FILLING: Final = 8  # batches under way
@@ -31,16 +29,6 @@ def bring(node: Node, first: int, number: int, expires: int) -> None:
     for _ in range(FILLING):
         if (error := free.get(timeout=60)) is not None:
             raise error
-
-
-def finish_sweep(path: Path, deadline: float) -> None:
-    """Move the runs of a stopped node into its tables at `path`. Otherwise the next window would pay for the import."""
-    usual = tables.CLOSE_SECONDS
-    vars(tables).update(CLOSE_SECONDS=deadline)
-    try:
-        tables.LmdbTableStore(path).close()
-    finally:
-        vars(tables).update(CLOSE_SECONDS=usual)
 
 
 def cluster_now(node: Node) -> int:

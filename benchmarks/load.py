@@ -1,66 +1,64 @@
-"""The measured workloads and their statistics.
-
-A *row* is one way of doing greylist checks on one peer (etcd over 4 connections, ours, ...). A *cell* is a row at one
-number of checks in flight. Each cell is measured once per round (see `rounds`), and reported as the median of its rounds
-with their range.
-
-The same rule counts everywhere: a closed loop keeps the cell's number of requests in flight, a warm-up is thrown away,
-and then every check answered within the measured time counts, with the latency its caller saw.
-"""
+"""One measurement: a closed loop keeps a number of checks in flight, a warm-up is thrown away, and then every check that is answered
+within the measured time counts, with the latency that its caller saw."""
 
 from __future__ import annotations
 
+import json
 import math
 import os
-import statistics
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+import shlex
+import signal
+import subprocess
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from random import Random
-from string import ascii_lowercase
-from typing import Any, Protocol
+from typing import Final, Protocol
 
 import psutil
 
-IN_FLIGHT = (1, 8, 64, 256, 1024, 4096)
-HEADLINE = (256,)  # the only level of rows that are there for context
-SECTOR_BYTES = 512  # of the kernel's block statistics, whatever the disk's sectors are
+from tests.support.children import Child
+
+SECTOR_BYTES: Final = 512
+"""Of the kernel's statistics, whatever the disk's sectors are."""
+SLACK_SECONDS: Final = 30.0
 
 
 @dataclass(frozen=True)
 class Window:
-    """The load of one cell: checks in flight, and seconds."""
+    """The load of one measurement."""
 
     in_flight: int
     seconds: float
     warm_up: float
-    name: str  # unique in the run: makes the keys new
-    mix: str = "new"  # of ours: see `caller`
+    mail: Path
+    profiler: str = ""
+    """A command that runs for each server during the measured time, with `{pid}` and `{name}` filled in."""
 
 
-def sender_word(name: str) -> str:
-    """The word to which a window's senders add their numbers.
-
-    It has letters only: a greylist takes a lone number, or letters mixed with digits, for a variable part of one sender.
-    """
-    return f"s{''.join(Random(name).choices(ascii_lowercase, k=12))}n"
-
-
-@dataclass(frozen=True)
+@dataclass
 class Sample:
-    """One cell in one round. CPU seconds (by process) and written bytes are those of the measured time."""
+    """One case in one round. Processor time is that of the measured time, sizes are those at its end."""
 
-    checks: int
-    seconds: float
-    p50_ms: float
-    p99_ms: float
-    p999_ms: float
-    max_ms: float
-    errors: int = 0
-    cpu_seconds: Mapping[str, float] = field(default_factory=dict)
-    written_bytes: int | None = None
-    detail: Mapping[str, Any] = field(default_factory=dict)
+    checks: int = 0
+    seconds: float = 0.0
+    p50_ms: float = math.inf
+    p99_ms: float = math.inf
+    passed: int = 0
+    triplets: int = 0
+    """Including those of the warm-up."""
+    errors: Counter[str] = field(default_factory=Counter)
+    server_seconds: float = 0.0
+    load_seconds: float = 0.0
+    """Of the load client, or of making mail inside the nodes."""
+    dns_seconds: float = 0.0
+    memory_bytes: int = 0
+    """Anonymous memory of the largest server process."""
+    table_bytes: int = 0
+    """On the disk of one node."""
+    warning: str = ""
+    """The reason for which this sample must not be published."""
 
     @property
     def rate(self) -> float:
@@ -68,84 +66,100 @@ class Sample:
         return self.checks / self.seconds
 
 
-def quantiles(microseconds: Mapping[float, int]) -> dict[str, float]:
-    """The latencies of a `Sample` by field, from (latency, how many had it); nan when there are none."""
-    return {
-        "p50_ms": quantile(microseconds, 0.50),
-        "p99_ms": quantile(microseconds, 0.99),
-        "p999_ms": quantile(microseconds, 0.999),
-        "max_ms": quantile(microseconds, 1.0),
-    }
+class Peer(Protocol):
+    """A system under test. It is started empty for one measurement."""
+
+    def start(self) -> None:
+        """Return when it can answer."""
+
+    def measure(self, window: Window) -> Sample: ...
+
+    def stop(self) -> None:
+        """End all of its processes; may be called after a failed start."""
+
+
+class Meter:
+    """Adds up the runs of one sample."""
+
+    def __init__(self, window: Window, servers: Sequence[Child], name_server: Child | None = None) -> None:
+        self._window, self._servers = window, servers
+        self._name_servers = [name_server] if name_server else []
+        self._microseconds: Counter[float] = Counter()
+        self.sample = Sample()
+
+    def follow(self, callers: Sequence[Child]) -> None:
+        """Count one run of these processes, which print "begin", "end" and a result. They may be the servers themselves."""
+        sample, window = self.sample, self._window
+        groups = self._servers, [each for each in callers if each not in self._servers], self._name_servers
+        _expect(callers, "begin", window.warm_up)
+        with _profiled(window.profiler, self._servers):
+            before = [*map(_cpu_seconds, groups)]
+            _expect(callers, "end", window.seconds)
+            servers, load, dns = (_cpu_seconds(group) - then for group, then in zip(groups, before, strict=True))
+            sample.memory_bytes = max(anonymous_bytes(each.process.pid) for each in self._servers if each.alive())
+        results = [json.loads(each.line(SLACK_SECONDS)) for each in callers]
+        making = sum(result.get("making_seconds", 0) for result in results)
+        sample.server_seconds += servers - making
+        sample.load_seconds += load + making
+        sample.dns_seconds += dns
+        sample.seconds += max(result["seconds"] for result in results)
+        for result in results:
+            sample.checks += result["checks"]
+            sample.passed += result.get("passed", 0)
+            sample.triplets += result.get("sent", 0) // 2
+            sample.errors.update(result["errors"])
+            self._microseconds.update(dict(result["microseconds"]))
+        sample.p50_ms, sample.p99_ms = (quantile(self._microseconds, share) for share in (0.5, 0.99))
+
+
+def _expect(callers: Sequence[Child], word: str, seconds: float) -> None:
+    for caller in callers:
+        line = json.loads(caller.line(SLACK_SECONDS + seconds))
+        assert line == word, f"{caller.name} printed {line!r} instead of {word!r}"
+
+
+@contextmanager
+def _profiled(command: str, servers: Sequence[Child]) -> Iterator[None]:
+    with ExitStack() as running:
+        for server in servers if command else ():
+            words = shlex.split(command.format(pid=server.process.pid, name=server.name))
+            running.callback(running.enter_context(subprocess.Popen(words)).send_signal, signal.SIGINT)
+        yield
+
+
+def _cpu_seconds(children: Sequence[Child]) -> float:
+    """With their own children, such as PostgreSQL's process for each connection."""
+    total = 0.0
+    for child in children:
+        for process in child.counters, *child.counters.children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                total += sum(process.cpu_times()[:4])
+    return total
 
 
 def quantile(microseconds: Mapping[float, int], share: float) -> float:
-    """Milliseconds; nan when there are none."""
+    """Milliseconds, from how many checks had each latency; endless when there are none."""
     left = max(1, round(share * sum(microseconds.values())))
     for latency in sorted(microseconds):
         left -= microseconds[latency]
         if left <= 0:
             return latency / 1000
-    return float("nan")
+    return math.inf
 
 
-@dataclass(frozen=True)
-class Row:
-    """One way of doing checks; `group` are the rows of which the best is published."""
-
-    group: str
-    label: str
-    levels: Sequence[int]
-    measure: Callable[[Window], Sample]
+def anonymous_bytes(pid: int) -> int:
+    """The resident memory of a process that the kernel cannot drop."""
+    memory = psutil.Process(pid).memory_info()
+    return int(memory.rss - memory.shared)
 
 
-class Peer(Protocol):
-    """A system under test: started, measured in many cells and stopped, once per round."""
-
-    name: str
-
-    def start(self) -> None:
-        """Return when it can answer."""
-
-    def stop(self) -> None:
-        """End all of its processes; may be called after a failed start, and twice."""
-
-    def rows(self) -> Sequence[Row]:
-        """The ways of doing checks that are measured."""
-
-    def describe(self) -> dict[str, Any]:
-        """Versions and configuration, for the report."""
-
-
-class Meter:
-    """CPU seconds of some processes, and bytes written to the disk under `directory`, since it was made.
-
-    A process that has ended meanwhile is not counted: PostgreSQL's short-lived workers. Bytes are the disk's own count,
-    because the kernel charges a process a whole folio for each small write.
-    """
-
-    def __init__(self, processes: Mapping[str, psutil.Process], directory: Path | None = None) -> None:
-        self._processes = processes
-        self._directory = directory
-        self._cpu, self._written = self._cpu_seconds(), self._written_bytes()
-
-    def _cpu_seconds(self) -> dict[str, float]:
-        found = {}
-        for name, process in self._processes.items():
-            with suppress(psutil.NoSuchProcess):
-                times = process.cpu_times()
-                found[name] = times.user + times.system
-        return found
-
-    def _written_bytes(self) -> int:
-        try:
-            return disk_written(self._directory) if self._directory else 0
-        except FileNotFoundError:
-            return 0
-
-    def read(self) -> tuple[dict[str, float], int | None]:
-        """CPU seconds by process, and bytes: None if the file system has no block device."""
-        cpu = {name: round(now - self._cpu[name], 3) for name, now in self._cpu_seconds().items() if name in self._cpu}
-        return cpu, self._written_bytes() - self._written or None
+def allocated_bytes(directory: Path) -> int:
+    """The blocks of all files below it."""
+    total = 0
+    for file in directory.rglob("*"):
+        with suppress(FileNotFoundError):
+            total += file.stat().st_blocks * SECTOR_BYTES
+    return total
 
 
 def disk_written(directory: Path) -> int:
@@ -153,39 +167,3 @@ def disk_written(directory: Path) -> int:
     device = directory.stat().st_dev
     fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
     return int(fields[6]) * SECTOR_BYTES
-
-
-@dataclass(frozen=True)
-class Cell:
-    """All rounds of one row at one level."""
-
-    group: str
-    label: str
-    in_flight: int
-    samples: Sequence[Sample]
-
-    def values(self, figure: str) -> list[float]:
-        """One per round. The latency of a window without answers counts as endless."""
-        values = [float(getattr(sample, figure)) for sample in self.samples]
-        return [math.inf if math.isnan(value) else value for value in values]
-
-    def median(self, figure: str) -> float:
-        return statistics.median(self.values(figure))
-
-    def span(self, figure: str) -> tuple[float, float]:
-        return min(self.values(figure)), max(self.values(figure))
-
-    @property
-    def errors(self) -> int:
-        return sum(sample.errors for sample in self.samples)
-
-    @property
-    def cpu_seconds_per_check(self) -> float:
-        checks = sum(sample.checks for sample in self.samples)
-        return sum(sum(sample.cpu_seconds.values()) for sample in self.samples) / checks if checks else float("nan")
-
-    @property
-    def written_bytes_per_check(self) -> float | None:
-        checks = sum(sample.checks for sample in self.samples)
-        written = [sample.written_bytes for sample in self.samples]
-        return sum(w for w in written if w is not None) / checks if checks and None not in written else None

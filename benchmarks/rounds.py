@@ -1,105 +1,65 @@
-"""The order of measurements: in each round every system is started anew, measured at all levels, and stopped.
+"""The order of measurements: in each round every case is started empty, measured and stopped.
 
-Only one system runs at a time, because background work (our sweeps, a rewrite of a log) can begin seconds after a burst and
-would be charged to a rival. Every other round is in reverse order, so that a drift of the machine favours no system.
+Only one system runs at a time, because its background work would be charged to a rival. Every other round is in reverse order, so
+that a drift of the machine favours no system.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-import time
+import traceback
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
-from itertools import count
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
-import psutil
+from benchmarks.load import Peer, Sample, Window
 
-from benchmarks.load import Cell, Meter, Peer, Row, Sample, Window
+TRIAL_SECONDS: Final = 2.0
 
-TRIAL_SHARE = 0.5  # of a window, for each layout that is tried
-IDLE_CORES = 0.25
-IDLE_PROBE_SECONDS = 0.1
-IDLE_DEADLINE = 3.0
+Layout = Callable[[Path], Peer]
+"""Makes a system that keeps its data in this directory."""
 
 
 @dataclass(frozen=True)
-class Plan:
-    """The size of a run."""
+class Case:
+    """A row of the table. Of several layouts, a trial before the first round chooses the fastest."""
 
-    rounds: int
-    seconds: float
-    warm_up: float
-    levels: Sequence[int]
-
-
-class Rounds:
-    """One run. Peers keep their data below `directory`, which is made for each of them and removed afterwards."""
-
-    def __init__(self, plan: Plan, directory: Path, on_sample: Callable[[str, Sample], None]) -> None:
-        self._plan = plan
-        self._directory = directory
-        self._on_sample = on_sample
-        self._numbers = count()
-
-    def measure(self, peers: Sequence[Peer]) -> list[Cell]:
-        """One cell per group and level, with its samples in the order of the rounds."""
-        turns = [(peer, chosen) for peer in peers if (chosen := self._choose(peer))]
-        samples: dict[tuple[str, str, int], list[Sample]] = {}
-        for number in range(self._plan.rounds):
-            for peer, chosen in turns[::-1] if number % 2 else turns:
-                with self._running(peer):
-                    for row, level in chosen:
-                        sample = self._sample(f"round {number + 1}/{self._plan.rounds}", row, level)
-                        samples.setdefault((row.group, row.label, level), []).append(sample)
-        return [Cell(*key, taken) for key, taken in samples.items()]
-
-    def _choose(self, peer: Peer) -> list[tuple[Row, int]]:
-        """The fastest row of each group and level. Low levels come first, because they add least to the table."""
-        layouts: dict[tuple[str, int], list[Row]] = {}
-        for level in sorted(set(self._plan.levels)):
-            for row in peer.rows():
-                if level in row.levels:
-                    layouts.setdefault((row.group, level), []).append(row)
-        if contested := [(level, rows) for (_, level), rows in layouts.items() if len(rows) > 1]:
-            with self._running(peer):
-                for level, rows in contested:
-                    rows.sort(key=lambda row: -self._sample("trial", row, level, TRIAL_SHARE).rate)
-        return [(rows[0], level) for (_, level), rows in layouts.items()]
-
-    def _sample(self, stage: str, row: Row, level: int, share: float = 1.0) -> Sample:
-        _wait_until_idle()
-        sample = row.measure(Window(level, share * self._plan.seconds, self._plan.warm_up, f"w{next(self._numbers)}"))
-        self._on_sample(f"{stage}  {row.label}, {level} in flight", sample)
-        return sample
-
-    @contextmanager
-    def _running(self, peer: Peer) -> Iterator[None]:
-        self._directory.mkdir()
-        self._directory.chmod(0o711)  # Servers that refuse to run as root have to reach their data.
-        try:
-            peer.start()
-            _flush(self._directory)
-            yield
-        finally:
-            peer.stop()
-            shutil.rmtree(self._directory)
+    name: str
+    label: str
+    in_flight: int
+    layouts: Sequence[Layout]
 
 
-def _flush(directory: Path) -> None:
-    """Write back the files of a system's set-up, which the kernel would otherwise do during a window."""
-    if any(directory.iterdir()):
-        os.sync()
+def measure(cases: Sequence[Case], rounds: int, window: Window, directory: Path) -> Iterator[tuple[Case, Sample]]:
+    """The samples as they come. `directory` is made for each and removed afterwards."""
+    turns = [(case, _fastest(case, window, directory)) for case in cases]
+    for number in range(rounds):
+        for case, layout in turns[::-1] if number % 2 else turns:
+            yield case, _sample(layout, replace(window, in_flight=case.in_flight), directory)
 
 
-def _wait_until_idle() -> None:
-    """Let the servers finish the work of the previous window."""
-    end = time.monotonic() + IDLE_DEADLINE
-    servers = {str(each.pid): each for each in psutil.Process().children(recursive=True)}
-    while servers and time.monotonic() < end:
-        meter = Meter(servers)
-        time.sleep(IDLE_PROBE_SECONDS)
-        if sum(meter.read()[0].values()) < IDLE_CORES * IDLE_PROBE_SECONDS:
-            return
+def _fastest(case: Case, window: Window, directory: Path) -> Layout:
+    if len(case.layouts) == 1:
+        return case.layouts[0]
+    trial = replace(window, in_flight=case.in_flight, seconds=min(window.seconds, TRIAL_SECONDS), profiler="")
+    return max(case.layouts, key=lambda layout: _sample(layout, trial, directory).rate)
+
+
+def _sample(layout: Layout, window: Window, directory: Path) -> Sample:
+    peer = layout(directory)
+    directory.mkdir()
+    try:
+        peer.start()
+        if any(directory.iterdir()):
+            os.sync()  # The kernel would otherwise write the files of the set-up during the window.
+        return peer.measure(window)
+    except AssertionError:
+        # A server that ends or hangs misses its target, and the other cases are still measured.
+        traceback.print_exc()
+        return Sample(seconds=window.seconds, errors=Counter(["the round failed"]))
+    finally:
+        peer.stop()
+        shutil.rmtree(directory)

@@ -6,12 +6,13 @@ Three `serve` processes; checks at the two nodes that nothing happens to, over P
 
 from __future__ import annotations
 
-import json
 import shutil
 import threading
 import time
 from pathlib import Path
 from typing import Any, Final
+
+from matplotlib.figure import Figure
 
 from raftcluster import limits
 from tests.rollover.load import Load
@@ -22,8 +23,8 @@ CHECKS_A_SECOND: Final = 500.0
 STEP_SECONDS: Final = 5.0
 
 
-def run(directory: Path, file: Path | None) -> dict[str, Any]:
-    """What happened when (seconds), and of each check when it was asked (seconds) and how long it took (ms). Kept in `file`."""
+def run(directory: Path, file: Path) -> None:
+    """Plot in `file` how long each check took, and what happened meanwhile."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
     marks: list[tuple[float, str]] = []
@@ -43,11 +44,15 @@ def run(directory: Path, file: Path | None) -> dict[str, Any]:
             load.end()
         assert not load.errors and not load.degraded(), (load.errors, load.degraded()[:3])
     shutil.rmtree(directory)
-    checks = [(round(each.at - begun, 3), round(each.seconds * 1000, 2)) for each in load.answers]
-    found = {"marks": marks, "checks": sorted(checks)}
-    if file is not None:
-        file.write_text(json.dumps(found))
-    return found
+    figure = Figure(figsize=(10, 5.5), layout="constrained")
+    axes = figure.subplots()
+    axes.plot([each.at - begun for each in load.answers], [each.seconds * 1000 for each in load.answers], ".", ms=2)
+    axes.set(yscale="log", xlabel="seconds", ylabel="a check took, ms")
+    for at, what in marks:
+        axes.axvline(at, color="grey", linewidth=0.8)
+        axes.text(at, axes.get_ylim()[1], f" {what}", rotation=90, va="top", ha="left", fontsize=7)
+    figure.savefig(file)
+    print(f"The plot is {file}.")
 
 
 def _happen(cluster: Cluster, first: Served, third: Served, mark: Any) -> None:

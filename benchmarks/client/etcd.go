@@ -2,23 +2,20 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
+	"time"
 
+	"../stream"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
 
 // etcd speaks etcd's KV service itself instead of going through etcd's own client library, because it wants exactly
-// -connections connections, each to an endpoint that it chose. Modes:
-//
-//	rmw    one check: read the record (linearizable), then a transaction that writes it if it is still as it was read
-//	create one check: a transaction that writes the record if there is none and else reads it. It decides about new
-//	       keys with one request; a key that is there would need a second one, so this flatters etcd
-//	batch  -batch checks in one transaction of unseen writes; what a client that collects checks could reach
-type etcd struct {
-	kv   pb.KVClient
-	mode string
-}
+// -connections connections, each to an endpoint that it chose.
+type etcd struct{ kv pb.KVClient }
+
+const recordBytes = 48 // about what a greylist record packs to: first, last, expires, passed, counters
 
 func openEtcd(o options) ([]checker, error) {
 	config, err := o.trust()
@@ -38,13 +35,9 @@ func openEtcd(o options) ([]checker, error) {
 	}
 	checkers := make([]checker, o.inFlight)
 	for i := range checkers {
-		checkers[i] = &etcd{clients[i%len(clients)], o.mode}
+		checkers[i] = &etcd{clients[i%len(clients)]}
 	}
 	return checkers, nil
-}
-
-func put(key string) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), Value: record(key)}}}
 }
 
 // unchanged is true while the key was last modified at revision; 0 means that there is no such key.
@@ -55,32 +48,29 @@ func unchanged(key string, revision int64) *pb.Compare {
 	}
 }
 
-func (e *etcd) check(ctx context.Context, keys []string) (int, error) {
-	request := &pb.TxnRequest{}
-	switch key := keys[0]; e.mode {
-	case "rmw":
+// check reads the record (linearizable), and writes it if it is still as it was read; otherwise it begins again.
+func (e *etcd) check(deadline time.Time, mail stream.Mail) (bool, error) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	for key := mail.Key(); ; {
 		read, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(key)})
 		if err != nil {
-			return 0, err
+			return false, err
 		}
-		var revision int64
+		now := uint64(time.Now().UnixMilli())
+		first, revision := now, int64(0)
 		if len(read.Kvs) == 1 {
-			revision = read.Kvs[0].ModRevision
+			first, revision = binary.BigEndian.Uint64(read.Kvs[0].Value), read.Kvs[0].ModRevision
 		}
-		request.Compare = []*pb.Compare{unchanged(key, revision)}
-		request.Success = []*pb.RequestOp{put(key)}
-	case "create":
-		request.Compare = []*pb.Compare{unchanged(key, 0)}
-		request.Success = []*pb.RequestOp{put(key)}
-		request.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}}}
-	default:
-		for _, key := range keys {
-			request.Success = append(request.Success, put(key))
+		put := &pb.PutRequest{Key: []byte(key), Value: make([]byte, recordBytes)}
+		binary.BigEndian.PutUint64(put.Value, first)
+		binary.BigEndian.PutUint64(put.Value[8:], now)
+		written, err := e.kv.Txn(ctx, &pb.TxnRequest{
+			Compare: []*pb.Compare{unchanged(key, revision)},
+			Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}},
+		})
+		if err != nil || written.Succeeded {
+			return now >= first+stream.DelayMs, err
 		}
 	}
-	written, err := e.kv.Txn(ctx, request)
-	if err == nil && !written.Succeeded {
-		return 1, nil
-	}
-	return 0, err
 }

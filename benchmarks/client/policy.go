@@ -1,57 +1,64 @@
 package main
 
 import (
-	"bufio"
-	"context"
+	"bytes"
+	"errors"
 	"fmt"
 	"net"
-	"strings"
+	"runtime"
+	"time"
+
+	"../stream"
 )
 
-// policy asks a Postfix policy server, as Postfix's smtpd does: one connection for each request in flight, dealt to the
-// endpoints in turn. Mode inet or unix: what the endpoints are.
+// policyRequest has the attributes that Postfix 3.7 sends.
+const policyRequest = "request=smtpd_access_policy\nprotocol_state=RCPT\nprotocol_name=ESMTP\nclient_address=%s\n" +
+	"client_name=%[2]s\nclient_port=40000\nreverse_client_name=%[2]s\nserver_address=192.0.2.1\nserver_port=25\n" +
+	"helo_name=%[2]s\nsender=%s\nrecipient=%s\nrecipient_count=0\nqueue_id=\ninstance=%x.1.0\nsize=0\netrn_domain=\n" +
+	"stress=\nsasl_method=\nsasl_username=\nsasl_sender=\nccert_subject=\nccert_issuer=\nccert_fingerprint=\n" +
+	"ccert_pubkey_fingerprint=\nencryption_protocol=TLSv1.3\nencryption_cipher=TLS_AES_256_GCM_SHA384\n" +
+	"encryption_keysize=256\npolicy_context=\n\n"
+
+var errUndecided = errors.New("the cluster did not decide")
+
+// policy asks a policy server as Postfix's smtpd does, on a connection of its own.
 type policy struct {
 	connection net.Conn
-	in         *bufio.Reader
+	buffer     [4096]byte
 }
 
 func openPolicy(o options) ([]checker, error) {
-	network := map[string]string{"inet": "tcp", "unix": "unix"}[o.mode]
+	runtime.GOMAXPROCS(1) // A second thread would spin on a core that the servers need.
 	checkers := make([]checker, o.inFlight)
 	for i := range checkers {
-		connection, err := net.Dial(network, o.endpoints[i%len(o.endpoints)])
+		connection, err := net.Dial("tcp", o.endpoints[i%len(o.endpoints)])
 		if err != nil {
 			return nil, err
 		}
-		checkers[i] = &policy{connection, bufio.NewReader(connection)}
+		checkers[i] = &policy{connection: connection}
 	}
 	return checkers, nil
 }
 
-func (p *policy) check(ctx context.Context, keys []string) (int, error) {
-	deadline, _ := ctx.Deadline()
-	if err := p.connection.SetDeadline(deadline); err != nil {
-		return 0, err
+func (p *policy) check(deadline time.Time, mail stream.Mail) (bool, error) {
+	if err := p.connection.SetReadDeadline(deadline); err != nil {
+		return false, err
 	}
-	conflicts := 0
-	for _, key := range keys {
-		sender := strings.Split(key, "/")[2]
-		_, err := fmt.Fprintf(p.connection, "request=smtpd_access_policy\nprotocol_state=RCPT\nprotocol_name=ESMTP\n"+
-			"client_address=192.0.2.7\nclient_name=mail.example\nreverse_client_name=mail.example\nhelo_name=mail.example\n"+
-			"sender=%s\nrecipient=recipient@example.test\ninstance=%s\n\n", sender, sender)
-		if err != nil {
-			return 0, err
-		}
-		action, err := p.in.ReadString('\n')
-		if err != nil {
-			return 0, err
-		}
-		if _, err = p.in.ReadString('\n'); err != nil {
-			return 0, err
-		}
-		if !strings.Contains(strings.ToLower(action), "defer") { // every triplet is new
-			conflicts++
-		}
+	request := fmt.Appendf(p.buffer[:0], policyRequest, mail.Client, mail.Name, mail.Sender, mail.Recipient, mail.Position)
+	if _, err := p.connection.Write(request); err != nil {
+		return false, err
 	}
-	return conflicts, nil
+	runtime.Gosched() // The answer cannot be there yet, and may be after the others' turns: that saves a read.
+	reply := p.buffer[:0]
+	for !bytes.HasSuffix(reply, []byte("\n\n")) {
+		count, err := p.connection.Read(p.buffer[len(reply):])
+		if err != nil {
+			return false, err
+		}
+		reply = p.buffer[:len(reply)+count]
+	}
+	if bytes.Contains(reply, []byte(" 4.3.")) {
+		return false, errUndecided
+	}
+	return bytes.HasPrefix(reply, []byte("action=DUNNO")) || bytes.HasPrefix(reply, []byte("action=PREPEND")), nil
 }

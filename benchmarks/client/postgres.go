@@ -5,7 +5,9 @@ import (
 	"database/sql"
 	"fmt"
 	"net"
+	"time"
 
+	"../stream"
 	_ "github.com/lib/pq"
 )
 
@@ -13,7 +15,7 @@ import (
 const upsert = `
 INSERT INTO greylist (key, first, last, passed) VALUES ($1, now(), now(), false)
 ON CONFLICT (key) DO UPDATE SET last = now(),
-  passed = greylist.passed OR now() - greylist.first >= interval '5 minutes'
+  passed = greylist.passed OR now() - greylist.first >= $2 * interval '1 millisecond'
 RETURNING passed`
 
 // postgres has a connection to the primary of its own.
@@ -42,16 +44,9 @@ func openPostgres(o options) ([]checker, error) {
 	return checkers, nil
 }
 
-func (p *postgres) check(ctx context.Context, keys []string) (int, error) {
-	conflicts := 0
-	for _, key := range keys {
-		var passed bool
-		if err := p.statement.QueryRowContext(ctx, key).Scan(&passed); err != nil {
-			return 0, err
-		}
-		if passed { // every key is new
-			conflicts++
-		}
-	}
-	return conflicts, nil
+func (p *postgres) check(deadline time.Time, mail stream.Mail) (passed bool, err error) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	err = p.statement.QueryRowContext(ctx, mail.Key(), stream.DelayMs).Scan(&passed)
+	return passed, err
 }

@@ -2,13 +2,14 @@ package main
 
 import (
 	"bufio"
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"time"
+
+	"../stream"
 )
 
 // greylist reads a triplet's record, decides and writes it, atomically: a new triplet is deferred, one that waited passes.
@@ -20,7 +21,7 @@ if not known[1] then
   redis.call('EXPIRE', KEYS[1], 172800)
   return 0
 end
-if known[2] == '1' or now - tonumber(known[1]) >= 300 then
+if known[2] == '1' or now - tonumber(known[1]) >= tonumber(ARGV[2]) then
   redis.call('HSET', KEYS[1], 'last', now, 'passed', 1)
   redis.call('EXPIRE', KEYS[1], 3024000)
   return 1
@@ -30,16 +31,15 @@ return 0
 `
 
 // redis has a connection to the primary of its own, and so a request in flight. One request: a script call a key, one after
-// the other without waiting, then, in mode rmw, WAIT until one replica has them all; mode alone does without.
+// the other without waiting, then WAIT until one replica has them all.
 //
-// Mode aof adds WAITAOF, which waits for the disks of the primary and a replica. WAIT has to come first: a replica reports
+// Valkey adds WAITAOF, which waits for the disks of the primary and a replica. WAIT has to come first: a replica reports
 // the state of its disk before the current write, and a single client would wait a second for the next report.
 type redis struct {
 	connection *tls.Conn
 	out        *bufio.Writer
 	in         *bufio.Reader
 	script     string
-	wait       bool
 	waitAOF    bool
 }
 
@@ -54,8 +54,7 @@ func openRedis(o options) ([]checker, error) {
 		if err != nil {
 			return nil, err
 		}
-		r := &redis{connection: connection, out: bufio.NewWriterSize(connection, 16<<10), in: bufio.NewReader(connection),
-			wait: o.mode != "alone", waitAOF: o.mode == "aof"}
+		r := &redis{connection: connection, out: bufio.NewWriterSize(connection, 16<<10), in: bufio.NewReader(connection)}
 		r.send("SCRIPT", "LOAD", greylist)
 		if err := r.out.Flush(); err != nil {
 			return nil, err
@@ -96,47 +95,41 @@ func (r *redis) reply() (string, error) {
 	return text, nil
 }
 
-func (r *redis) check(ctx context.Context, keys []string) (int, error) {
-	deadline, _ := ctx.Deadline()
+func (r *redis) check(deadline time.Time, mail stream.Mail) (bool, error) {
+	passed, err := r.checkAll(deadline, []string{mail.Key()})
+	return err == nil && passed[0], err
+}
+
+func (r *redis) checkAll(deadline time.Time, keys []string) ([]bool, error) {
 	if err := r.connection.SetDeadline(deadline); err != nil {
-		return 0, err
+		return nil, err
 	}
-	now := strconv.FormatInt(time.Now().Unix(), 10)
+	now, delay := strconv.FormatInt(time.Now().UnixMilli(), 10), strconv.Itoa(stream.DelayMs)
 	for _, key := range keys {
-		r.send("EVALSHA", r.script, "1", key, now)
+		r.send("EVALSHA", r.script, "1", key, now, delay)
 	}
-	if r.wait {
-		r.send("WAIT", "1", "0")
-	}
+	r.send("WAIT", "1", "0")
 	if r.waitAOF {
 		r.send("WAITAOF", "1", "1", "0")
 	}
 	if err := r.out.Flush(); err != nil {
-		return 0, err
+		return nil, err
 	}
-	conflicts := 0
-	for range keys {
+	passed := make([]bool, len(keys))
+	for i := range keys {
 		verdict, err := r.reply()
 		if err != nil {
-			return 0, err
+			return nil, err
 		}
-		if verdict != "0" { // every key is new
-			conflicts++
-		}
+		passed[i] = verdict == "1"
 	}
-	if r.wait {
-		replicas, err := r.reply()
-		if err != nil {
-			return 0, err
-		}
-		if replicas == "0" {
-			return 0, errors.New("no replica has it")
-		}
+	if replicas, err := r.reply(); err != nil || replicas == "0" {
+		return nil, fmt.Errorf("no replica has the write (%v)", err)
 	}
 	if r.waitAOF {
-		return conflicts, r.readDisks()
+		return passed, r.readDisks()
 	}
-	return conflicts, nil
+	return passed, nil
 }
 
 // readDisks reads the reply to WAITAOF, and fails unless two disks have the write.

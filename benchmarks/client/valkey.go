@@ -1,19 +1,23 @@
 package main
 
-import "context"
+import (
+	"time"
+
+	"../stream"
+)
 
 // valkey shares a few connections among all requests. Checks that arrive while the connections are busy leave in one
 // pipeline, with one wait for the disks: this is its fastest durable way.
 type valkey struct{ requests chan<- request }
 
 type request struct {
-	keys  []string
+	key   string
 	reply chan<- answer
 }
 
 type answer struct {
-	conflicts int
-	err       error
+	passed bool
+	err    error
 }
 
 func openValkey(o options) ([]checker, error) {
@@ -24,38 +28,37 @@ func openValkey(o options) ([]checker, error) {
 	}
 	o.inFlight = o.connections
 	connections, err := openRedis(o)
-	for _, connection := range connections {
+	for _, each := range connections {
+		connection := each.(*redis)
+		connection.waitAOF = true
 		go pipeline(connection, requests)
 	}
 	return checkers, err
 }
 
-func (v valkey) check(ctx context.Context, keys []string) (int, error) {
+func (v valkey) check(_ time.Time, mail stream.Mail) (bool, error) {
 	reply := make(chan answer, 1)
-	v.requests <- request{keys, reply}
+	v.requests <- request{mail.Key(), reply}
 	result := <-reply
-	return result.conflicts, result.err
+	return result.passed, result.err
 }
 
 // pipeline sends all queued requests at once, again and again.
-func pipeline(connection checker, requests <-chan request) {
+func pipeline(connection *redis, requests <-chan request) {
 	for first := range requests {
-		batch, keys := []request{first}, first.keys
+		batch, keys := []request{first}, []string{first.key}
 	collect:
 		for {
 			select {
 			case next := <-requests:
-				batch, keys = append(batch, next), append(keys, next.keys...)
+				batch, keys = append(batch, next), append(keys, next.key)
 			default:
 				break collect
 			}
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
-		conflicts, err := connection.check(ctx, keys)
-		cancel()
-		for _, each := range batch {
-			each.reply <- answer{conflicts, err}
-			conflicts = 0 // Only their sum is reported.
+		passed, err := connection.checkAll(time.Now().Add(requestTimeout), keys)
+		for i, each := range batch {
+			each.reply <- answer{err == nil && passed[i], err}
 		}
 	}
 }

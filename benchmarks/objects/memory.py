@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from benchmarks.load import anonymous_bytes
 from benchmarks.objects.peers import OurObjects
-from benchmarks.scale import anonymous_bytes
 
 PROBE_SECONDS: Final = 0.05
 REST_SECONDS: Final = 10.0
@@ -19,9 +19,10 @@ def run(directory: Path, rows: int) -> None:
     """Print the anonymous memory of a new node: empty, at its peak, and after a rest."""
     for table in ("greylist", "table"):
         node = OurObjects(directory / table, nodes=1)
+        node.directory.mkdir(parents=True)
         try:
             node.start()
-            (process,) = node.servers().values()
+            process = node.children[0].process
             probes = [anonymous_bytes(process.pid)]
             with ThreadPoolExecutor(1) as pool:
                 filling = pool.submit(node.fill_rows, table, rows)

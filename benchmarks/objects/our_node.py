@@ -1,8 +1,9 @@
-"""`python -m benchmarks.objects.our_node DIRECTORY`: a node with `MACHINES` and their callers, driven by JSON lines.
+"""`python -m benchmarks.objects.our_node`: a node with `MACHINES` and their callers, driven by JSON lines. The first
+one is that of `benchmarks.caller`.
 
 ["status"]                                          -> the node's status
 ["invite", name]                                    -> a token
-["run", in flight, seconds, warm-up, name, work]    -> see `Loop.run`
+["run", in flight, seconds, warm-up, work]          -> see `Loop.run`
 ["fill", "greylist" or "table", rows]               -> the number of rows, when they are there
 """
 
@@ -10,15 +11,13 @@ from __future__ import annotations
 
 import json
 import sys
-from functools import partial
 from hashlib import sha256
 
-from benchmarks.caller import invite
+from benchmarks.caller import create, invite
 from benchmarks.filling import BATCH, DAY_MS, bring, cluster_now
 from benchmarks.objects.loop import DEADLINE_SECONDS, LIMIT, VALUE, Call, Loop, reply
 from benchmarks.objects.machines import MACHINES, Limits, LimitsByHand, Names, Visits, VisitsByHand
 from raftcluster import Node
-from tests.support.helpers import eventually
 
 ROW = "r" * 80
 """About as long as the record of a triplet."""
@@ -36,8 +35,8 @@ def calls(node: Node) -> dict[str, Call]:
         "counter": lambda done, key: visits.add.submit(done, 1),
         "dict": lambda done, key: names.set.submit(done, key, VALUE),
         "limit": lambda done, key: limits.take.submit(done, key, 1, LIMIT),
-        "counter by hand": lambda done, key: node.submit(VisitsByHand.name, ["add", 1, ""], done, deadline=seconds),
-        "limit by hand": lambda done, key: node.submit(
+        "counter-by-hand": lambda done, key: node.submit(VisitsByHand.name, ["add", 1, ""], done, deadline=seconds),
+        "limit-by-hand": lambda done, key: node.submit(
             LimitsByHand.name, ["take", key, 1, LIMIT], done, deadline=seconds
         ),
     }
@@ -53,15 +52,17 @@ def fill_table(node: Node, rows: int) -> None:
 
 
 def main() -> None:
-    with Node.open(sys.argv[1], machines=MACHINES) as node:
+    directory, listen, first, token, _ = json.loads(sys.stdin.readline())
+    create(directory, listen, first, token, MACHINES)
+    with Node.open(directory, machines=MACHINES) as node:
         reply("open")
         for line in sys.stdin:
             match json.loads(line):
                 case ["status"]:
                     reply(node.status())
                 case ["invite", name]:
-                    reply(eventually(partial(invite, node, name), what="the first node is a member"))
-                case ["run", in_flight, seconds, warm_up, _, work]:
+                    reply(invite(node.members.invite, name))
+                case ["run", in_flight, seconds, warm_up, work]:
                     Loop(calls(node)[work]).run(in_flight, seconds, warm_up)
                 case ["fill", "greylist", rows]:
                     bring(node, 0, rows, cluster_now(node) + DAY_MS)

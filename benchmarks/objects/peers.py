@@ -5,18 +5,16 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.load import HEADLINE, Row, Sample, Window
-from benchmarks.objects.machines import MACHINES
-from benchmarks.peers.ours import FILL_SECONDS, NODES, START_SECONDS, Ours
-from tests.support.children import Child
-from tests.support.helpers import eventually, free_ports
+from benchmarks.load import Meter, Sample, Window
+from benchmarks.peers.nodes import NODES, Nodes
+from benchmarks.peers.ours import Embedded
+from tests.support.helpers import free_ports
 
-LEVELS: Final = (1, 64, 256)
+FILL_SECONDS: Final = 300.0
+"""For a million rows."""
 TUNINGS: Final[Sequence[Mapping[str, Any]]] = (
     {"appendEntriesUseBatch": False},
     {"appendEntriesPeriod": 0.0002, "autoTickPeriod": 0.0002},
@@ -30,52 +28,44 @@ _SHARED: Final = {"connectionRetryTime": 0.1, "logCompactionMinEntries": 100_000
 """A quick start, and a 20th of the default's compactions, each of which forks."""
 
 
-class _Callers(Ours):
-    """Nodes whose leader has all callers. That is PySyncObj's faster layout, since a follower forwards each command singly."""
+def _measure_at_leader(nodes: Nodes, work: str, window: Window) -> Sample:
+    """All callers are at the leader. That is PySyncObj's faster layout, since a follower forwards each command singly."""
+    leader = next(each for each in nodes.children if (state := nodes.ask(each, "status"))["leader"] == state["id"])
+    leader.tell(json.dumps(["run", window.in_flight, window.seconds, window.warm_up, work]))
+    meter = Meter(window, nodes.children)
+    meter.follow([leader])
+    return meter.sample
 
-    def _call(self, work: str, window: Window) -> Sample:
-        leader = self._leader()
-        return self._run(replace(window, mix=work), [[window.in_flight * (each == leader) for each in range(NODES)]])
 
-
-class OurObjects(_Callers):
+class OurObjects(Embedded):
     """Our objects and the machines that are written by hand, in one cluster with the default settings."""
 
-    machines = MACHINES
+    module = "benchmarks.objects.our_node"
 
-    def _spawn(self, name: str, policy: str, *, checkpoints: bool = True) -> Child:
-        command = [sys.executable, "-m", "benchmarks.objects.our_node", str(self.directory / name)]
-        return Child(name, command, self.directory / f"{name}.log", pipes=True)
+    def __init__(self, directory: Path, work: str = "", nodes: int = NODES) -> None:
+        super().__init__(directory)
+        self._work, self.names = work, self.names[:nodes]
+
+    def start(self) -> None:
+        self.form_cluster()
 
     def fill_rows(self, table: str, rows: int) -> None:
         """See `our_node`."""
-        self._children[0].tell(json.dumps(["fill", table, rows]))
-        assert json.loads(self._children[0].line(FILL_SECONDS * max(1.0, rows / 1e6))) == rows
+        self.children[0].tell(json.dumps(["fill", table, rows]))
+        assert json.loads(self.children[0].line(FILL_SECONDS * max(1.0, rows / 1e6))) == rows
 
-    def rows(self) -> Sequence[Row]:
-        works = {
-            "counter by hand": HEADLINE,
-            "counter": LEVELS,
-            "dict": LEVELS,
-            "limit by hand": HEADLINE,
-            "limit": HEADLINE,
-        }
-        return [Row(work, work, levels, partial(self._call, work)) for work, levels in works.items()]
+    def measure(self, window: Window) -> Sample:
+        return _measure_at_leader(self, self._work, window)
 
 
-class PySyncObj(_Callers):
+class PySyncObj(Nodes):
     """`ReplCounter` and `ReplDict` with a journal file and a dump file."""
 
-    name = "PySyncObj"
-
-    def __init__(
-        self, directory: Path, settings: Mapping[str, Any], levels: Sequence[int], works: Sequence[str]
-    ) -> None:
+    def __init__(self, directory: Path, work: str, settings: Mapping[str, Any]) -> None:
         super().__init__(directory)
-        self._settings, self._levels, self._works = settings, levels, works
+        self._work, self._settings = work, settings
 
     def start(self) -> None:
-        self.directory.mkdir(parents=True)
         addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
         for number, address in enumerate(addresses):
             path = self.directory / f"node{number}"
@@ -83,12 +73,8 @@ class PySyncObj(_Callers):
             settings = json.dumps({**files, **_SHARED, **self._settings})
             others = [each for each in addresses if each != address]
             command = [sys.executable, "-m", "benchmarks.objects.pysyncobj_node", settings, address, *others]
-            self._children.append(Child(path.name, command, path.with_suffix(".log"), pipes=True))
-        eventually(self._complete, START_SECONDS, "all nodes are linked and know the leader")
+            self.spawn(path.name, command, pipes=True)
+        self.wait_for_voters()
 
-    def rows(self) -> Sequence[Row]:
-        tuning = " ".join(f"{name}={value}" for name, value in self._settings.items())
-        return [
-            Row(f"PySyncObj {work}", f"PySyncObj {work}, {tuning}", self._levels, partial(self._call, work))
-            for work in self._works
-        ]
+    def measure(self, window: Window) -> Sample:
+        return _measure_at_leader(self, self._work, window)

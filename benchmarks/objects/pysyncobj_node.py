@@ -28,7 +28,7 @@ def main() -> None:
                 leader = node.getStatus()["leader"]
                 linked = [address, *(each.id for each in node.otherNodes if node.isNodeConnected(each))]
                 reply({"id": address, "leader": leader and leader.id, "voters": linked})
-            case ["run", in_flight, seconds, warm_up, _, work]:
+            case ["run", in_flight, seconds, warm_up, work]:
                 Loop(calls[work]).run(in_flight, seconds, warm_up)
             case other:
                 raise SystemExit(f"unknown request {other!r}")

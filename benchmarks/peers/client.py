@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import json
 import os
+import socket
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-import psutil
 import trustme
 
-from benchmarks.load import Meter, Sample, Window, quantiles, sender_word
+from benchmarks.load import Meter, Sample, Window
+from benchmarks.mail import sender_word
+from benchmarks.peers.nodes import START_SECONDS, Servers
 from tests.support.children import Child
+from tests.support.helpers import eventually
 
-SLACK_SECONDS = 30.0
-SOURCES = Path(__file__).parent.parent
+SOURCES = Path(__file__).resolve().parent.parent
 BUILD = SOURCES.parent / "build"
 GO_BUILD = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOPROXY": "off", "GOFLAGS": ""}
 
@@ -36,11 +37,6 @@ def build(program: str = "client") -> Path:
         timeout=300,
     )
     return binary
-
-
-def compiler() -> str:
-    """Of what version."""
-    return subprocess.run(["go", "version"], capture_output=True, text=True, timeout=10).stdout.strip()
 
 
 @dataclass(frozen=True)
@@ -64,51 +60,30 @@ class Certificates:
             pem.write_to_path(made.certificate, append=number > 0)
         return made
 
+    def flags(self) -> list[str]:
+        """For the Go programs."""
+        return ["-ca", str(self.ca), "-cert", str(self.certificate), "-key", str(self.key)]
 
-def measure(
-    window: Window,
-    peer: str,
-    mode: str,
-    endpoints: Sequence[str],
-    servers: Mapping[str, psutil.Process],
-    log: Path,
-    *,
-    certificates: Certificates | None = None,
-    connections: int = 1,
-    batch: int = 1,
-) -> Sample:
-    """One cell. `in_flight` checks are in flight: in `batch` checks a request, at least one request."""
-    requests = max(1, window.in_flight // batch)
+
+def wait_for_port(server: Child, port: int) -> None:
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return server.alive() and probe.connect_ex(("127.0.0.1", port)) == 0
+
+    eventually(is_listening, START_SECONDS, f"{server.name} listens")
+
+
+def measure(window: Window, peer: str, endpoints: Sequence[str], servers: Servers, *flags: str) -> Sample:
+    """Ask the servers as the client's file for `peer` does."""
     arguments = [
-        *(str(build()), "-peer", peer, "-mode", mode, "-endpoints", ",".join(endpoints), "-batch", str(batch)),
-        *("-inflight", str(requests), "-connections", str(min(connections, requests))),
-        *("-seconds", str(window.seconds), "-warmup", str(window.warm_up), "-prefix", sender_word(window.name)),
+        *(str(build()), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
+        *("-seconds", str(window.seconds), "-warmup", str(window.warm_up)),
+        *("-mail", str(window.mail), "-word", sender_word("client"), *flags),
     ]
-    if certificates is not None:
-        arguments += ["-ca", str(certificates.ca), "-cert", str(certificates.certificate)]
-        arguments += ["-key", str(certificates.key)]
-    client = Child("load client", arguments, log, pipes=True)
+    meter = Meter(window, servers.children, servers.name_server)
+    client = Child("load client", arguments, servers.directory / "client.log", pipes=True)
     try:
-        assert client.line(SLACK_SECONDS + window.warm_up) == "begin"
-        meter = Meter(_with_children(servers), log.parent)
-        assert client.line(SLACK_SECONDS + window.seconds) == "end"
-        cpu_seconds, written_bytes = meter.read()
-        result = json.loads(client.line(SLACK_SECONDS))
+        meter.follow([client])
     finally:
-        client.stop()
-    return Sample(
-        checks=result["checks"],
-        seconds=result["seconds"],
-        **quantiles(dict(result["microseconds"])),
-        errors=result["errors"] + result["conflicts"],
-        cpu_seconds={**cpu_seconds, "load client": result["cpu_seconds"]},
-        written_bytes=written_bytes,
-        detail={"conflicts": result["conflicts"], "last_error": result.get("last_error", "")},
-    )
-
-
-def _with_children(servers: Mapping[str, psutil.Process]) -> dict[str, psutil.Process]:
-    """And the processes that serve one connection each, which last as long as the client's run."""
-    return {
-        f"{name} {each.pid}": each for name, one in servers.items() for each in (one, *one.children(recursive=True))
-    }
+        client.kill()
+    return meter.sample

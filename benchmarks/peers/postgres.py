@@ -9,18 +9,13 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
-from benchmarks.load import Row, Sample, Window
+from benchmarks.load import Sample, Window
 from benchmarks.peers import client
-from tests.support.children import Child
+from benchmarks.peers.nodes import NODES, START_SECONDS, Servers
 from tests.support.helpers import eventually, free_ports
 
-NODES = 3
-LEVELS = (1, 8, 64, 256)  # a process each
-START_SECONDS = 60.0
 BINARIES = Path("/usr/lib/postgresql/15/bin")
 USER = "postgres"
 TABLE = "CREATE TABLE greylist (key text PRIMARY KEY, first timestamptz, last timestamptz, passed boolean)"
@@ -38,25 +33,16 @@ SETTINGS = {
 }
 
 
-class Postgres:
-    """A `Peer` (benchmarks/load.py). Not thread-safe."""
-
-    name = "postgres"
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._children: list[Child] = []
-        self._ports: list[int] = []
+class Postgres(Servers):
+    """Asked on a connection for each check in flight."""
 
     def start(self) -> None:
-        self._directory.mkdir(parents=True)
-        client.build()
-        self._certificates = client.Certificates.make(self._directory)
+        self._certificates = client.Certificates.make(self.directory)
         if os.getuid() == 0:
-            for path in (self._directory, *vars(self._certificates).values()):
+            for path in (self.directory, *vars(self._certificates).values()):
                 shutil.chown(path, USER, USER)
         self._ports = free_ports(NODES)
-        primary = self._directory / "postgres0"
+        primary = self.directory / "postgres0"
         self._run("initdb", "-D", str(primary), "-U", USER, "-A", "trust", "--no-sync")
         (primary / "pg_hba.conf").write_text(
             "hostssl all all 127.0.0.1/32 trust clientcert=verify-ca\n"
@@ -65,7 +51,7 @@ class Postgres:
         self._launch(0)
         eventually(lambda: self._ready(0), START_SECONDS, "the primary answers")
         for number in range(1, NODES):
-            home = str(self._directory / f"postgres{number}")
+            home = str(self.directory / f"postgres{number}")
             name = f"standby{number}"
             self._run(
                 "pg_basebackup",
@@ -98,16 +84,15 @@ class Postgres:
         ca, certificate, key = map(str, vars(self._certificates).values())
         settings = {**SETTINGS, "port": str(self._ports[number]), "ssl_ca_file": ca}
         settings |= {"ssl_cert_file": certificate, "ssl_key_file": key}
-        home = str(self._directory / f"postgres{number}")
+        home = str(self.directory / f"postgres{number}")
         arguments = [str(BINARIES / "postgres"), "-D", home]
         for setting, value in settings.items():
             arguments += ["-c", f"{setting}={value}"]
-        name = f"postgres{number}"
-        self._children.append(Child(name, [*_as_user(), *arguments], self._directory / f"{name}.log"))
+        self.spawn(f"postgres{number}", [*_as_user(), *arguments])
 
     def _run(self, program: str, *arguments: str) -> str:
         command = [*_as_user(), str(BINARIES / program), *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS, cwd=self._directory)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS, cwd=self.directory)
         assert done.returncode == 0, f"{program}: {done.stderr}"
         return done.stdout
 
@@ -115,42 +100,16 @@ class Postgres:
         return self._run("psql", "-AXqt", "-d", self._address(0, "control"), "-c", statement).strip()
 
     def _ready(self, number: int) -> bool:
-        self._children[number].alive()
+        self.children[number].alive()
         command = [str(BINARIES / "pg_isready"), "-h", "127.0.0.1", "-p", str(self._ports[number])]
         return subprocess.run(command, capture_output=True, timeout=START_SECONDS).returncode == 0
 
     def stop(self) -> None:
-        for child in self._children:
+        for child in self.children:
             child.stop()
-        self._children = []
 
-    def rows(self) -> Sequence[Row]:
-        return [Row("PostgreSQL upsert", "PostgreSQL upsert, a connection each", LEVELS, self._measure)]
-
-    def _measure(self, window: Window) -> Sample:
-        for child in self._children:
-            child.alive()
-        return client.measure(
-            window,
-            "postgres",
-            "rmw",
-            [f"127.0.0.1:{self._ports[0]}"],
-            {child.name: child.counters for child in self._children},
-            self._directory / "client.log",
-            certificates=self._certificates,
-        )
-
-    def describe(self) -> dict[str, Any]:
-        version = subprocess.run([str(BINARIES / "postgres"), "--version"], capture_output=True, text=True, timeout=10)
-        return {
-            "version": version.stdout.strip(),
-            "nodes": "a primary and two standbys",
-            "tls": "mutual, TLS 1.3, replication and clients, ECDSA P-256",
-            "durability": "synchronous_commit on, synchronous_standby_names ANY 1 of the two",
-            "settings": [f"{name}={value}" for name, value in SETTINGS.items()],
-            "client": f"native, closed loop, a connection each in flight; {client.compiler()}, lib/pq",
-            "rmw": "INSERT ... ON CONFLICT DO UPDATE ... RETURNING, prepared",
-        }
+    def measure(self, window: Window) -> Sample:
+        return client.measure(window, "postgres", [f"127.0.0.1:{self._ports[0]}"], self, *self._certificates.flags())
 
 
 def _as_user() -> list[str]:

@@ -5,22 +5,16 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
-from benchmarks.load import IN_FLIGHT, Row, Sample, Window
+from benchmarks.load import Sample, Window
 from benchmarks.peers import client
 from benchmarks.peers.redis import Redis
 
-GROUP = "Valkey rmw, collected"
-CONNECTIONS = (1, 2, 4)
 PREFIX = client.BUILD / "valkey"
 INSTALL_SECONDS = 600
-REMEDY = (
-    "Put valkey-server and valkey-cli (version 9, with TLS) or micromamba on PATH, or leave Valkey out with --peers."
-)
+REMEDY = "Put valkey-server and valkey-cli (version 9, with TLS) or micromamba on PATH."
 
 
 def find_programs() -> tuple[str, str]:
@@ -39,42 +33,19 @@ def find_programs() -> tuple[str, str]:
 
 
 class Valkey(Redis):
-    """A `Peer` (benchmarks/load.py). Not thread-safe."""
+    """Asked on `connections` connections, each with all waiting checks in one pipeline."""
 
-    name = "valkey"
-
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, connections: int) -> None:
         super().__init__(directory)
+        self._connections = connections
         self._server, self._cli = find_programs()
 
     def _settings(self, port: int, home: Path) -> list[str]:
         return [*super()._settings(port, home), "--auto-aof-rewrite-percentage", "0"]
 
-    def rows(self) -> Sequence[Row]:
-        return [
-            Row(
-                GROUP,
-                f"{GROUP} on {number} conn.",
-                [level for level in IN_FLIGHT if level >= number],
-                partial(self._measure_collected, number),
-            )
-            for number in CONNECTIONS
-        ]
+    def measure(self, window: Window) -> Sample:
+        flags = ["-connections", str(self._connections), *self._certificates.flags()]
+        return client.measure(window, "valkey", [f"127.0.0.1:{self._ports[0]}"], self, *flags)
 
-    def _measure_collected(self, connections: int, window: Window) -> Sample:
-        return client.measure(
-            window,
-            "valkey",
-            "aof",
-            [f"127.0.0.1:{self._ports[0]}"],
-            {child.name: child.counters for child in self._children if child.alive()},
-            self._directory / "client.log",
-            certificates=self._certificates,
-            connections=connections,
-        )
 
-    def describe(self) -> dict[str, Any]:
-        return super().describe() | {
-            "durability": "appendfsync always on all three, WAIT 1 and WAITAOF 1 1 after each pipeline",
-            "client": f"native, closed loop, all waiting checks in one pipeline; {client.compiler()}",
-        }
+LAYOUTS = [partial(Valkey, connections=connections) for connections in (1, 2, 4)]

@@ -9,12 +9,13 @@ import (
 	"net/netip"
 	"strings"
 
+	"../stream"
 	"github.com/hashicorp/raft"
 )
 
 // Milliseconds.
 const (
-	delay  = 180_000         // An earlier retry is deferred again.
+	delay  = stream.DelayMs  // An earlier retry is deferred again.
 	window = 2 * 86_400_000  // A later retry counts as a first attempt.
 	life   = 36 * 86_400_000 // A triplet that has passed is kept this long after its last mail.
 )

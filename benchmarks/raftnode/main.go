@@ -5,7 +5,7 @@
 // does:
 //
 //	["status"]                                       -> {"id": ..., "leader": ..., "voters": [...]}
-//	["run", in flight, seconds, warm-up, name, ...]  -> "begin", "end", then the result
+//	["run", in flight, seconds, warm-up, word, file] -> "begin", "end", then the result
 package main
 
 import (
@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"../stream"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	boltdb "github.com/hashicorp/raft-boltdb"
@@ -90,7 +91,7 @@ func open(o options) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	stream, err := listen(n.places[o.id].raft, tls)
+	peers, err := listen(n.places[o.id].raft, tls)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +101,7 @@ func open(o options) (*node, error) {
 	}
 	logger := hclog.New(&hclog.LoggerOptions{Name: o.id, Level: hclog.Warn, Output: os.Stderr})
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: stream, MaxPool: connections, Timeout: transportPatience, Logger: logger})
+		Stream: peers, MaxPool: connections, Timeout: transportPatience, Logger: logger})
 	if err := os.MkdirAll(o.directory, 0o700); err != nil {
 		return nil, err
 	}
@@ -191,8 +192,14 @@ func (n *node) readCommands() {
 		switch {
 		case words[0] == "status":
 			say(n.status())
-		case words[0] == "run" && len(words) >= 5:
-			say(newLoop(n.ask, label, words[4].(string)).run(int(words[1].(float64)), words[2].(float64), words[3].(float64)))
+		case words[0] == "run" && len(words) == 6:
+			mail, err := stream.Open(words[5].(string), words[4].(string))
+			if err != nil {
+				warn(err)
+				return
+			}
+			callers := loop{ask: n.ask, node: label, mail: mail}
+			say(callers.run(int(words[1].(float64)), words[2].(float64), words[3].(float64)))
 		default:
 			warn(fmt.Errorf("%v is neither status nor run", words))
 			return

@@ -1,106 +1,111 @@
-"""The arithmetic of the benchmarks: order of measurements, medians, the best layout, ratios."""
+"""The arithmetic of the benchmarks: order of measurements, the best layout, medians, ratios, and what may be published."""
 
 from __future__ import annotations
 
+import math
+from collections import Counter
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-from benchmarks import targets
-from benchmarks.load import Cell, Row, Sample, Window, quantiles, sender_word
-from benchmarks.report import ratios
-from benchmarks.rounds import Plan, Rounds
-from raftcluster.greylist.addresses import service_of
-from raftcluster.machines.greylist.rules import normal_sender
-
-
-def sample(rate: float, p50_ms: float = 1.0, **more: object) -> Sample:
-    times = {"p50_ms": p50_ms, "p99_ms": 2 * p50_ms, "p999_ms": 8.0, "max_ms": 9.0}
-    return Sample(checks=int(rate * 2), seconds=2.0, **times, **more)  # type: ignore[arg-type]
+from benchmarks import report, rounds
+from benchmarks.cases import RATIOS, Ratio, groups
+from benchmarks.load import Sample, Window, quantile
+from benchmarks.results import Results, Row
 
 
+def sample(rate: float, p99_ms: float = 1.0, **more: Any) -> Sample:
+    return Sample(checks=int(rate * 2), seconds=2.0, p99_ms=p99_ms, **more)
+
+
+@dataclass
 class Recorder:
-    """A peer with one layout per rate, which notes its calls in `events`."""
+    """A peer with a fixed rate, which notes its calls in `events`."""
 
-    def __init__(self, name: str, events: list[str], **rates: float) -> None:
-        self.name, self._events, self._rates = name, events, rates
-        self.windows: list[str] = []
+    name: str
+    rate: float
+    events: list[str]
+    directory: Path
 
     def start(self) -> None:
-        self._events.append("(")
+        self.events.append("(")
 
     def stop(self) -> None:
-        self._events.append(")")
+        self.events.append(")")
 
-    def rows(self) -> list[Row]:
-        return [Row(self.name, label, [1, 8, 64], partial(self._measure, label)) for label in self._rates]
-
-    def _measure(self, label: str, window: Window) -> Sample:
-        self._events.append(f"{label}{window.in_flight}")
-        self.windows.append(window.name)
-        return sample(self._rates[label])
+    def measure(self, window: Window) -> Sample:
+        self.events.append(f"{self.name}{window.in_flight}")
+        assert self.rate, "the server has ended"
+        return sample(self.rate)
 
 
 def test_layouts_are_chosen_once_and_systems_run_alone_in_alternating_order(tmp_path: Path) -> None:
     events: list[str] = []
-    peers = [Recorder("ours", events, a=1), Recorder("theirs", events, b=1, c=2)]
-    cells = Rounds(Plan(2, 1, 0, [8, 1]), tmp_path / "data", lambda *_: None).measure(peers)
-    assert "".join(events) == "(b1c1b8c8)(a1a8)(c1c8)(c1c8)(a1a8)"
-    assert [(cell.label, len(cell.samples)) for cell in cells] == [("a", 2), ("a", 2), ("c", 2), ("c", 2)]
-    assert len(set(peers[1].windows)) == 8
+    a, b, c = (partial(Recorder, name, rate, events) for name, rate in {"a": 1, "b": 1, "c": 2}.items())
+    cases = [rounds.Case("ours", "", 1, [a]), rounds.Case("theirs", "", 8, [b, c])]
+    taken = rounds.measure(cases, 2, Window(0, 1, 0, tmp_path), tmp_path / "data")
+    assert [case.name for case, _ in taken] == ["ours", "theirs", "theirs", "ours"]
+    assert "".join(events) == "(b8)(c8)(a1)(c8)(c8)(a1)"
 
 
-def test_the_greylist_takes_all_senders_for_different_ones() -> None:
-    numbers = (1, 2, 9_999_999)
-    senders = [f"{sender_word(f'w{window}')}{n}@sender.example".encode() for window in range(500) for n in numbers]
-    assert len(set(senders)) == len(senders)
-    assert [service_of(normal_sender(sender)) for sender in senders] == senders
+def test_a_system_that_ends_fails_its_round_and_the_run_goes_on(tmp_path: Path) -> None:
+    cases = [rounds.Case("", "", 1, [partial(Recorder, "", rate, [])]) for rate in (0, 5)]
+    taken = rounds.measure(cases, 1, Window(0, 1, 0, tmp_path), tmp_path / "data")
+    assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
+
+
+def test_every_ratio_is_between_two_cases() -> None:
+    names = [case.name for group in groups(None, "").values() for case in group]
+    assert len(set(names)) == len(names)
+    assert {name for ratio in RATIOS for name in (ratio.case, ratio.against)} == set(names)
 
 
 def test_targets_are_judged_by_the_ratios_of_the_rounds() -> None:
-    ours = Cell(targets.OURS, "", 256, [sample(80, 2), sample(90, 2), sample(900, 2)])
-    native = Cell(targets.NATIVE, "", 256, [sample(100), sample(900), sample(1000)])
-    rate, p99 = targets.judge([ours, native])
-    assert (rate["ratio"], rate["range"], rate["met"], rate["aim_met"]) == (0.8, [0.1, 0.9], True, False)
-    assert (p99["ratio"], p99["met"]) == (2, False)
+    rows = {
+        "a": Row("", 256, [sample(80, 2), sample(90, 2), sample(900, 2)]),
+        "b": Row("", 256, [sample(100), sample(900), sample(1000)]),
+    }
+    assert report.judge(Ratio("a", "b", 0.7, 1), rows) == ("0.80 (0.10-0.90) of `b`", "≥ 0.7 met, aim ≥ 1 **missed**")
+    assert report.judge(Ratio("a", "b", 1.5, figure="p99_ms"), rows) == (
+        "p99: 2.00 (2.00-2.00) of `b`",
+        "≤ 1.5 **missed**",
+    )
 
 
 def test_no_target_is_met_against_a_rival_that_fails() -> None:
-    for failing in (sample(1, errors=1), sample(0)):
-        (result,) = targets.judge([Cell(targets.OURS, "", 1, [sample(100)]), Cell(targets.ETCD, "", 1, [failing])])
-        assert not result["met"]
+    for failing in (sample(1, errors=Counter(["timeout"])), sample(0)):
+        rows = {"a": Row("", 1, [sample(100)]), "b": Row("", 1, [failing])}
+        assert report.judge(Ratio("a", "b", 2), rows)[1] == "≥ 2 **missed**"
 
 
-def test_a_cell_is_the_median_of_its_rounds_with_their_range() -> None:
-    cell = Cell("g", "l", 8, [sample(100), sample(900), sample(200)])
-    assert cell.median("rate") == 200
-    assert cell.span("rate") == (100, 900)
+def test_the_table_of_an_interrupted_run_comes_from_its_file(tmp_path: Path) -> None:
+    sizes = {"server_seconds": 0.02, "load_seconds": 0.002, "memory_bytes": 9e7, "triplets": 1e5, "table_bytes": 2e7}
+    rows = {
+        "postgrey": Row("theirs", 64, [sample(50, errors=Counter(["timeout"]))]),
+        "serve": Row("ours", 64, [sample(rate, **sizes) for rate in (100, 900, 200)]),
+    }
+    results = Results("abc", "a machine", 30, 1, rows)
+    results.save(tmp_path / "results.json")
+    assert Results.load(tmp_path / "results.json") == results
+    theirs, ours = report.table(results).splitlines()[2:4]
+    assert "| 50 (50-50), 1 failed |" in theirs
+    assert "| 200 (100-900) | 1.0 | 2.00 (2.00-2.00) of `postgrey`" in ours
+    assert ours.endswith("| 50.0 (5.0, 0.0) | 90 | 200 |")
 
 
-def test_costs_are_per_check_over_all_rounds() -> None:
-    rounds = [
-        sample(100, cpu_seconds={"a": 1.0, "b": 1.0}, written_bytes=400),
-        sample(300, cpu_seconds={"a": 2.0}, written_bytes=400),
-    ]
-    cell = Cell("g", "l", 8, rounds)
-    assert cell.cpu_seconds_per_check == 4.0 / 800
-    assert cell.written_bytes_per_check == 1.0
-    assert Cell("g", "l", 8, [*rounds, sample(1)]).written_bytes_per_check is None, "not counted in every round"
+def test_bursts_and_runs_that_lack_the_extension_are_not_published() -> None:
+    assert report.objections(Results("", "", 30, 1, {"a": Row("", 1, [sample(1)])})) == []
+    outdated = {"a": Row("", 1, [sample(1, warning="outdated")])}
+    assert report.objections(Results("", "", 29, 1, outdated)) == ["a: outdated", "rounds of less than 30 s are bursts"]
 
 
-def test_ratios_compare_cells_of_one_level() -> None:
-    cells = [
-        Cell("etcd rmw", "4 conn.", 8, [sample(200, 2.0)]),
-        Cell("etcd rmw", "4 conn.", 64, [sample(500)]),
-        Cell("ours", "embedded", 8, [sample(1000, 0.5)]),
-    ]
-    assert ratios(cells) == [{"in_flight": 8, "against": "etcd rmw", "rate": 5.0, "p50": 0.25, "p99": 0.25}]
+def test_the_page_has_the_place_for_the_table() -> None:
+    text = report.PAGE.read_text()
+    assert text.index(report.BEGIN) < text.index(report.END)
 
 
 def test_quantiles_are_the_latency_that_so_many_had_at_most() -> None:
-    assert quantiles({1000.0: 500, 2000.0: 490, 30_000.0: 9, 400_000.0: 1}) == {
-        "p50_ms": 1.0,
-        "p99_ms": 2.0,
-        "p999_ms": 30.0,
-        "max_ms": 400.0,
-    }
-    assert all(value != value for value in quantiles({}).values())
+    latencies = {1000.0: 500, 2000.0: 490, 30_000.0: 9, 400_000.0: 1}
+    assert [quantile(latencies, share) for share in (0.5, 0.99, 0.999, 1)] == [1, 2, 30, 400]
+    assert quantile({}, 0.5) == math.inf

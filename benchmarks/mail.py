@@ -1,0 +1,111 @@
+"""The mail of every case, and its DNS records. `stream/stream.go` makes the same mail from the same file.
+
+The mix is assumed. Sender domains follow a power law, and two thirds of them have SPF. Of the clients, 40 % are the domain's own
+servers, 10 % have IPv6, 30 % have no name and 20 % the name of an access line. Every other attempt repeats an earlier mail.
+
+The random part is drawn beforehand. Mail number n takes the origin n modulo their count, and has n in its sender: so new triplets
+never run out. Clients recur, but no greylist allows them for that within an hour.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from string import ascii_lowercase
+from sys import intern
+from typing import Final
+
+DELAY: Final = 5
+"""Seconds, in every greylist. A mail returns at a random later time, so the same share has waited at any steady rate."""
+DOMAINS: Final = 3_000
+RECIPIENTS: Final = 2_000
+ORIGINS: Final = 2**17
+_TAILS: Final = 1_000
+_LETTERS: Final = str.maketrans("0123456789", "ghjklmnpqr")
+"""A greylist takes digits for a variable part of one sender."""
+
+Fields = tuple[str, str | None, str, str, None, bool, bool, str]
+"""The first fields of a `raftcluster.Mail`, up to `helo`."""
+
+
+def _word(number: int) -> str:
+    return str(number).translate(_LETTERS)
+
+
+def _network(domain: int) -> str:
+    return f"45.{domain // 250}.{domain % 250}"
+
+
+def write_origins(file: Path, seed: int, count: int = ORIGINS) -> None:
+    """A line has the client, its name, the sender's domain, the recipient, and the place of a returning mail among the earlier ones."""
+    draw, words = Random(seed), [*map(_word, range(DOMAINS))]
+    with file.open("w") as lines:
+        for _ in range(count):
+            domain, kind = int(DOMAINS ** draw.random()) - 1, draw.random()
+            a, b, c = draw.choices(range(1, 250), k=3)
+            if kind < 0.4:
+                client = f"{_network(domain)}.{c} mail{c % 4}.{words[domain]}-mail.com"
+            elif kind < 0.5:
+                client = f"2a01:{a:x}:{b:x}::{c:x} mx.{words[domain]}-mail.com"
+            else:
+                client = f"91.{a}.{b}.{c} " + ("unknown" if kind < 0.8 else f"host-{a}-{b}-{c}.{words[a]}-isp.net")
+            recipient = f"{words[draw.randrange(RECIPIENTS)]}@example.test"
+            lines.write(f"{client} @{words[domain]}-mail.com {recipient} {draw.random()}\n")
+
+
+def txt_records() -> Iterator[tuple[str, str]]:
+    """Name and text."""
+    yield "spf.bulk-mail.com", "v=spf1 ip4:46.1.0.0/20 ip4:46.2.0.0/20 ip4:46.3.0.0/22 ~all"
+    for domain in range(DOMAINS):
+        spf = f"v=spf1 ip4:{_network(domain)}.0/24 include:spf.bulk-mail.com ~all"
+        yield f"{_word(domain)}-mail.com", spf if domain % 3 < 2 else "no record"
+
+
+def sender_word(name: str) -> str:
+    """The beginning of a caller's senders."""
+    return "".join(Random(name).choices(ascii_lowercase, k=4))
+
+
+class Stream:
+    """The endless mail of one caller."""
+
+    def __init__(self, file: Path, word: str) -> None:
+        self._origins: list[tuple[str, str | None, str, str, str]] = []
+        self._backs = array("d")
+        with file.open() as lines:
+            for client, name, domain, recipient, back in map(str.split, lines):
+                helo = intern(name)
+                self._origins.append(
+                    (client, None if name == "unknown" else helo, helo, intern(domain), intern(recipient))
+                )
+                self._backs.append(float(back))
+        self._word = word
+        # A number is spelt from two tables, which is faster than to translate it.
+        self._heads: list[str] = []
+        self._tails = [_word(_TAILS + number)[1:] for number in range(_TAILS)]
+        self.sent = 0
+
+    def take(self, count: int) -> list[Fields]:
+        """The next attempts. Not thread-safe."""
+        origins, backs, size, word = self._origins, self._backs, len(self._backs), self._word
+        first, self.sent = self.sent, self.sent + count
+        heads, tails = self._heads, self._tails
+        heads += map(_word, range(len(heads), self.sent // _TAILS + 1))
+        return [
+            (
+                client,
+                name,
+                f"{word}{heads[number // _TAILS]}{tails[number % _TAILS]}{domain}",
+                recipient,
+                None,
+                False,
+                False,
+                helo,
+            )
+            for position in range(first, self.sent)
+            for new in [position >> 1]
+            for number in [int(new * backs[new % size]) if position & 1 else new]
+            for client, name, helo, domain, recipient in [origins[number % size]]
+        ]

@@ -1,0 +1,97 @@
+"""The samples of a run and the facts of its machine, as a file that is rewritten after each sample."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import statistics
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from benchmarks import interpreter
+from benchmarks.load import Sample
+
+ROOT: Final = Path(__file__).resolve().parent.parent
+PROBES: Final = 200
+PROBE_BYTES: Final = 4096
+
+
+@dataclass
+class Row:
+    """All rounds of one case."""
+
+    label: str
+    in_flight: int
+    samples: list[Sample] = field(default_factory=list)
+
+    def values(self, figure: str) -> list[float]:
+        return [getattr(sample, figure) for sample in self.samples]
+
+    def median(self, figure: Callable[[Sample], float]) -> float:
+        """Of the rounds that had answers; nan without any."""
+        return statistics.median([figure(sample) for sample in self.samples if sample.checks] or [math.nan])
+
+    def ratios(self, rival: Row, figure: str) -> list[float]:
+        """One for each round that both have had. A rival's round without answers gives none."""
+        pairs = zip(self.values(figure), rival.values(figure), strict=False)
+        return [ours / theirs for ours, theirs in pairs if 0 < theirs < math.inf] or [math.nan]
+
+    @property
+    def errors(self) -> int:
+        return sum(sample.errors.total() for sample in self.samples)
+
+
+@dataclass
+class Results:
+    """One run."""
+
+    commit: str
+    machine: str
+    seconds: float
+    seed: int
+    rows: dict[str, Row] = field(default_factory=dict)
+
+    def save(self, file: Path) -> None:
+        file.write_text(json.dumps(self, default=vars, indent=1))
+
+    @classmethod
+    def load(cls, file: Path) -> Results:
+        results = cls(**json.loads(file.read_text()))
+        for name, row in json.loads(file.read_text())["rows"].items():
+            samples = [Sample(**{**each, "errors": Counter(each["errors"])}) for each in row["samples"]]
+            results.rows[name] = Row(row["label"], row["in_flight"], samples)
+        return results
+
+
+def commit(checkout: Path = ROOT) -> str:
+    """Its short name, marked when the tree has changes."""
+    command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--exclude=*"]
+    return subprocess.run(command, capture_output=True, text=True).stdout.strip() or "unknown"
+
+
+def machine(directory: Path) -> str:
+    """The facts on which the figures depend. On a memory file system an fsync costs nothing, and no figure means anything."""
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
+    model = next((line.split(":")[1].strip() for line in lines if "model name" in line), "unknown")
+    memory, fsync = psutil.virtual_memory().total / 2**30, _fsync_ms(directory / "fsync-probe")
+    return f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, Python {interpreter.describe()}"
+
+
+def _fsync_ms(path: Path) -> float:
+    took = []
+    with path.open("wb", buffering=0) as file:
+        for _ in range(PROBES):
+            begun = time.perf_counter()
+            file.write(bytes(PROBE_BYTES))
+            os.fsync(file.fileno())
+            took.append(time.perf_counter() - begun)
+    path.unlink()
+    return statistics.median(took) * 1000

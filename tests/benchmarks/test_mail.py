@@ -1,0 +1,44 @@
+"""The benchmark's mail stays half new and half returning, however often its origins have been used."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from benchmarks import mail
+from raftcluster.greylist.addresses import service_of
+from raftcluster.machines.greylist.rules import normal_sender
+
+SEED = 1
+
+
+@pytest.fixture
+def origins(tmp_path: Path) -> Path:
+    mail.write_origins(tmp_path / "mail", SEED, 100)
+    return tmp_path / "mail"
+
+
+@pytest.mark.parametrize("first", [0, 20_000_000])
+def test_the_greylist_takes_every_other_mail_for_a_new_one(origins: Path, first: int) -> None:
+    senders = []
+    for caller in ("node0", "node1", "node2", "client"):
+        stream = mail.Stream(origins, mail.sender_word(caller))
+        stream.sent = first
+        senders += [fields[2].encode() for fields in stream.take(1000)[::2]]
+    assert len({service_of(normal_sender(sender)) for sender in senders}) == 2000
+
+
+def test_the_others_repeat_an_earlier_mail_in_blocks_of_any_size(origins: Path) -> None:
+    stream = mail.Stream(origins, "word")
+    mails = [each for size in (1, 2, 333, 664) for each in stream.take(size)]
+    assert mails == mail.Stream(origins, "word").take(1000)
+    assert all(mails[position] in mails[:position:2] for position in range(1, 1000, 2))
+    assert len(set(mails[1::2])) > 200
+
+
+def test_the_rivals_in_go_have_the_same_delay() -> None:
+    assert (
+        f"const DelayMs = {mail.DELAY * 1000:_}\n"
+        in Path(mail.__file__).with_name("stream").joinpath("stream.go").read_text()
+    )
