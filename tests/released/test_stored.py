@@ -17,6 +17,7 @@ import pytest
 import raftcluster
 from raftcluster import LeaseHeld, Node, Rejected
 from raftcluster.errors import DataVersion
+from raftcluster.feature_gate import BY_DEFAULT
 from raftcluster.host import PRODUCT as OWN_PRODUCT
 from raftcluster.machines.greylist.settings import ANY_DELAY
 from tests.released.releases import RELEASES, recorded_file
@@ -74,7 +75,9 @@ def opened(path: Path, machines: list[Counter]) -> Node:
 
 
 def missing(expected: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
-    """What was stored and is not found as it was; a log may have more."""
+    """What was stored and is not found as it was; a log may have more, and later default features are enabled."""
+    later = {*BY_DEFAULT} - {*expected.get("features", ())}
+    found = found | {"features": [name for name in found["features"] if name not in later]}
     logs = {name: [row for row in expected[name] if row not in found[name]] for name in LOGS & expected.keys()}
     return {name: rows for name, rows in logs.items() if rows} | {
         name: {"stored": value, "found": found[name]}
