@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import chain
 from typing import Any
 
 import msgpack
@@ -27,6 +26,7 @@ PLAIN = "use None, bool, int, float, str, bytes, lists, and dicts whose keys are
 """The remedy for a value that cannot be packed, or not unpacked again."""
 
 _SCALARS = frozenset({bytes, str, int, float, bool, type(None)})
+_HARMLESS = _SCALARS - {float}
 _idle_packers: list[Any] = []
 """A new packer costs more than packing a small value. One that is in use is not here, so no two threads share it."""
 
@@ -152,19 +152,20 @@ def check_nesting(value: Value, depth: int = limits.NESTING) -> None:
     type that the decoder accepts."""
     level: list[Value] = [value]
     for _ in range(depth + 1):
-        types = set(map(type, level))  # one pass in C is enough for a level of plain items
-        if float in types and not all(map(math.isfinite, (item for item in level if type(item) is float))):
-            raise FrameError("a float that is no number", subject="frame")
-        if msgpack.Timestamp in types:
-            raise FrameError("extension type -1 is not used here", subject="frame")
         deeper: list[Value] = []
-        if list in types:
-            deeper.extend(chain.from_iterable(item for item in level if type(item) is list))
-        if dict in types:
-            for item in level:
-                if type(item) is dict:
-                    deeper.extend(item)
-                    deeper.extend(item.values())
+        for item in level:
+            kind = type(item)
+            if kind in _HARMLESS:
+                continue
+            if kind is list:
+                deeper += item
+            elif kind is dict:
+                deeper += item
+                deeper += item.values()
+            elif kind is float and not math.isfinite(item):
+                raise FrameError("a float that is no number", subject="frame")
+            elif kind is msgpack.Timestamp:
+                raise FrameError("extension type -1 is not used here", subject="frame")
         if not deeper:
             return
         level = deeper
