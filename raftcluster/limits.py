@@ -55,6 +55,8 @@ REFUSAL_LOG_SECONDS: Final = 30.0  # between log lines of the same reason and pe
 
 # --- time
 HEARTBEAT_SECONDS: Final = 0.050
+NOTICE_SECONDS: Final = 0.020  # between two commit notices to a follower without callers in a busy cluster ...
+NOTICE_BURST: Final = 16  # ... and so many notices without a pause in a quiet one
 ELECTION_MIN_SECONDS: Final = 0.300
 ELECTION_MAX_SECONDS: Final = 0.600
 CHECK_QUORUM_SECONDS: Final = 0.600
@@ -70,6 +72,7 @@ BACKUP_LOOK_SECONDS: Final = 60.0  # between looks at the schedule, since the wa
 TRIAL_SECONDS: Final = 12.0  # to try an address for a joiner: the resolver waits 5 s for each dead name server
 TRIAL_DIAL_SECONDS: Final = 1.5  # of them for one connection, which survives a lost packet
 TICK_SECONDS: Final = 0.050  # the longest sleep of the tick thread
+UPKEEP_SECONDS: Final = 0.025  # between two looks of a busy tick thread at what changes slowly
 CALL_SECONDS: Final = 2.0  # default deadline of a call
 PROMOTION_SECONDS: Final = 10.0  # for which `open` waits until a new member votes; it takes about one
 NOTIFY_SECONDS: Final = 5.0  # for room in the socket of the service manager

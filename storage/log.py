@@ -22,9 +22,9 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from typing import Final
 
 from raftcluster import failpoints, limits
@@ -173,14 +173,11 @@ class LogStore:
         """Add the queued records to `waiting`. Blocks until there are any, or for a while when the disk is full. False when closing."""
         if waiting:
             self._closing.wait(RETRY_SECONDS)
-        try:
-            submitted = self._queue.get(block=not waiting)
-            while submitted is not None:
-                waiting.append(submitted)
-                submitted = self._queue.get_nowait()
-        except Empty:
-            return True
-        return False
+        while not waiting or not self._queue.empty():
+            if (submitted := self._queue.get()) is None:
+                return False
+            waiting.append(submitted)
+        return True
 
     def _attempt(self, waiting: list[tuple[int, Sequence[Record]]]) -> None:
         """Write `waiting` in one frame. It is empty afterwards unless the disk is full or has failed."""
@@ -211,7 +208,7 @@ class LogStore:
         """Write one durable frame. When it raises, nothing has changed."""
         if not records:
             return
-        state, most = replace(self._state), 0
+        state, most = self._state.copy(), 0
         shorter: set[str] = set()
         for record in records:
             try:

@@ -166,6 +166,9 @@ class LogState:
     vote: str | None = None
     commit: int = 0
 
+    def copy(self) -> LogState:
+        return LogState(self.first, self.last, self.term, self.vote, self.commit)
+
     def start(self) -> list[Any]:
         """The first record of a segment that begins in this state."""
         return [START, self.first, self.last, self.term, self.vote, self.commit]

@@ -64,20 +64,12 @@ class Decoder:
 
     def values(self) -> Iterator[Value]:
         """Decode the complete frames. Raises `FrameError` at the first malformed one."""
-        while (value := self._next()) is not ...:
+        while (length := self._pending()) is not None and (end := self._start + HEADER_BYTES + length) <= self._end:
+            body = self._view[end - length : end]
+            self._start, self._end = (0, 0) if end == self._end else (end, self._end)
+            value = codec.unpack(body, limit_bytes=self._limit, items=self._items)
+            codec.check_nesting(value)
             yield value
-
-    def _next(self) -> Value:
-        """The value of the first frame; `...` until it is complete."""
-        if (length := self._pending()) is None or self._end - self._start < HEADER_BYTES + length:
-            if self._start == self._end:
-                self._start = self._end = 0
-            return ...
-        begin = self._start + HEADER_BYTES
-        self._start = begin + length
-        value = codec.unpack(self._view[begin : self._start], limit_bytes=self._limit, items=self._items)
-        codec.check_nesting(value)
-        return value
 
     def trim(self) -> None:
         """Release the buffer of a large frame."""

@@ -46,35 +46,29 @@ class Link:
         self._socket = connection.stream.socket
         self._channel = connection.stream.channel
         self._decoder = connection.stream.decoder
+        self._unread = deque(connection.stream.take_unread())
         self._socket.setblocking(False)
         self.descriptor = self._socket.fileno()
         self._queue: deque[bytes | memoryview] = deque()
-        self._queued = 0
+        self.queued = 0
+        """Bytes accepted by `send` that the kernel has not taken yet."""
         self._encrypted = memoryview(b"")
         self._pinged = 0.0
         self._begun: float | None = None  # arrival of the first part of an unfinished frame
         self._round_trip: float | None = None
-
-    @property
-    def queued(self) -> int:
-        """Bytes accepted by `send` that the kernel has not taken yet."""
-        return self._queued + len(self._encrypted)
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False when the queue is full."""
         if self.queued + len(frame) > limits.LINK_QUEUE_BYTES:
             return False
         self._queue.append(frame)
-        self._queued += len(frame)
+        self.queued += len(frame)
         return True
 
     def flush(self) -> None:
         """Write until the queue is empty or the kernel's buffer is full (`blocked`)."""
-        while True:
+        while self.queued:
             if not self._encrypted:
-                if not self._queue:
-                    self.blocked = False
-                    return
                 self._encrypt()
             try:
                 sent = self._socket.send(self._encrypted)
@@ -82,25 +76,28 @@ class Link:
                 self.blocked = True
                 return
             self._encrypted = self._encrypted[sent:]
+            self.queued -= sent
+        self.blocked = False
 
     def receive(self, scratch: memoryview, events: list[Event], now: float) -> None:
         """Append received messages to `events`, at most `LINK_BURST_MESSAGES` and about `LINK_BURST_BYTES` of them. When `pending`
         is set, call it again without waiting."""
-        for value in self._stream.take_unread():
-            self._handle(value, events)
+        while self._unread:
+            self._handle(self._unread.popleft(), events)
         channel, decoder = self._channel, self._decoder
         budget, left = limits.LINK_BURST_BYTES, limits.LINK_BURST_MESSAGES
         more = True
         self.pending = False
         while True:
-            for value in decoder.values():
-                self._handle(value, events)
-                self._begun = None
-                left -= 1
-                if left <= 0:
-                    self.heard, self.pending = now, True
-                    return
-            if count := channel.read_into(decoder.room()):
+            if decoder.unfinished:
+                for value in decoder.values():
+                    self._handle(value, events)
+                    self._begun = None
+                    left -= 1
+                    if left <= 0:
+                        self.heard, self.pending = now, True
+                        return
+            if not channel.is_drained and (count := channel.read_into(decoder.room())):
                 decoder.advance(count)
                 continue
             if not more or budget <= 0:
@@ -139,7 +136,7 @@ class Link:
     def close(self) -> None:
         """Close the connection; unread and unsent messages are dropped. Idempotent."""
         self._queue.clear()
-        self._queued = 0
+        self.queued = 0
         if not self._encrypted:  # Otherwise the alert would stand in the middle of a record.
             self._channel.end()
             with contextlib.suppress(OSError):  # Without the alert, the peer sees the end of the TCP connection.
@@ -173,9 +170,9 @@ class Link:
             frame = self._queue.popleft()
             size += len(frame)
             batch.append(frame)
-        self._queued -= size
         self._channel.write(first if len(batch) == 1 else b"".join(batch))
         self._encrypted = memoryview(self._channel.drain())
+        self.queued += len(self._encrypted) - size
 
     def _handle(self, value: Value, events: list[Event]) -> None:
         if type(value) is dict:

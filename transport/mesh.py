@@ -83,7 +83,7 @@ class Mesh:
         self._next_sweep = 0.0
         self._epoll = select.epoll()
         self._waker = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._epoll.register(self._waker, select.EPOLLIN)
+        self._epoll.register(self._waker, select.EPOLLIN | select.EPOLLET)  # Each write is reported: none is read.
 
     # --- any thread
 
@@ -219,7 +219,6 @@ class Mesh:
                 if mask & ~select.EPOLLOUT and not link.pending and self._links.get(link.peer) is link:
                     self._receive(link)
             elif descriptor == self._waker:
-                os.eventfd_read(self._waker)
                 woken = True
         for link in pending:
             if self._links.get(link.peer) is link:
@@ -252,7 +251,10 @@ class Mesh:
             self._refuse(link, Refused("nonsense", reason))
 
     def _receive(self, link: Link) -> None:
-        self._attempt(link, partial(link.receive, self._scratch, self._events, time.monotonic()))
+        try:
+            link.receive(self._scratch, self._events, time.monotonic())
+        except _LINK_ERRORS as error:
+            self._on_error(link, error)
         if link.relink_asked:
             self._on_relink(link)
 

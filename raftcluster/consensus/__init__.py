@@ -16,7 +16,8 @@ disks were rolled back, and `sentinel` finds those whose tables differ. The cont
 6. Every node applies each committed entry once and in order. `StateMachine.apply` must depend on its tables, the command and
    the stamp alone. `Rejected`, or any other exception, is the command's result on every node alike; only an error of this
    host's disk or memory stops the node.
-7. The node that was asked answers its caller after it has applied the entry itself. Results are not sent.
+7. The node that was asked answers its caller after it has applied the entry itself. Results are not sent. It learns of the
+   commit at once; in a busy cluster the other followers learn of it with the next entry, or within `NOTICE_SECONDS`.
 8. A checkpoint stores the tables with the index, term, entry, voters and stamp that they belong to, in one transaction. The
    log is cut only behind a durable checkpoint, and after a restart the tables win over the log.
 9. A snapshot replaces first the tables on disk, then memory, then the log. Meanwhile nothing is applied.

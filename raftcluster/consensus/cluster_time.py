@@ -27,6 +27,8 @@ FRESH_MS = 5_000.0
 """A peer's wall clock counts towards the median for this long."""
 CEILING_MS = float(limits.TIME_MS)
 """Time stops here, so that messages stay valid, and stamps can be stored, whatever time a peer sends."""
+STEER_MS = 100.0
+"""A leader chooses the rate so often, however many entries it stamps."""
 CORRECTION_MS = 5_000.0
 """The rate is chosen to close the gap to the median in this time, within the slew."""
 
@@ -107,6 +109,8 @@ class ClusterTime:
         tables."""
         if self._time is None and not self._learn(term, last, voters, me):
             return None
+        if self._leading == term and self._elapsed() < STEER_MS:
+            return self.now()
         time = self._here()
         if self._leading != term:  # first use in this term
             self._leading, self._rate = term, 1.0

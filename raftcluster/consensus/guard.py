@@ -11,7 +11,7 @@ Messages are dicts. The engine's own are `append_entries`, `next_node_idx` (an a
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import dataclass
 
 from raftcluster import failpoints, limits
@@ -108,6 +108,8 @@ class Guard:
         """The disk is full: this node takes heartbeats but no entries, which bounds what waits in memory."""
         self._acknowledged_at: dict[str, float] = {}
         """Peer -> when the last acknowledgement was sent to it."""
+        self._clocks_sent = (-1, NEVER)
+        """The term and the time of the last acknowledgement with this node's clocks."""
         self._sequence: dict[str, int] = {}
         self._barrier: dict[str, int] = {}
         self._votes: set[tuple[str, int]] = set()
@@ -117,7 +119,7 @@ class Guard:
         outlive the link, since each names its term."""
         self._late: dict[str, tuple[int, int]] = {}
         """Peer -> (term, next index) acknowledged beyond this leader's durable index."""
-        self._sent: dict[str, deque[tuple[int, float]]] = {}
+        self._sent: dict[str, deque[tuple[int, float]]] = defaultdict(lambda: deque(maxlen=64))
         """Peer -> (sequence, when sent) of the appends of this term that it has not answered."""
         self._confirmed: dict[str, float] = {}
         """Peer -> when the newest append of this term was sent that it has answered."""
@@ -223,14 +225,13 @@ class Guard:
             failpoints.reach("append_entries.send.before")
             time = self._clock.now()
             if time is not None:
-                message = dict(message, time=time)
+                message["time"] = time
                 age = self.staleness()
                 if age != float("inf"):
                     message["fresh"] = max(0.0, time - 1000 * age)
         elif kind == "next_node_idx":
             self._acknowledged_at[peer] = self._now()
-            known = self._clock.known()
-            message = dict(message, wall=self._clock.wall(), time=None if known is None else list(known))
+            self._add_clocks(peer, message)
         elif kind in ("request_vote", "response_vote"):
             failpoints.reach("vote.persist.after")
         taken = self._send(peer, message)
@@ -238,6 +239,14 @@ class Guard:
             failpoints.reach("append_entries.send.after")
             if not taken and message.get("entries"):
                 self._blocked[peer] = message["entries"][0][1]
+
+    def _add_clocks(self, peer: str, acknowledgement: Message) -> None:
+        """Add this node's clocks to the first acknowledgement of a term, and then to two per heartbeat at most."""
+        term, now = acknowledgement["term"], self._acknowledged_at[peer]
+        if term != self._clocks_sent[0] or now - self._clocks_sent[1] >= self._heartbeat_seconds / 2:
+            self._clocks_sent = (term, now)
+            known = self._clock.known()
+            acknowledgement.update(wall=self._clock.wall(), time=None if known is None else list(known))
 
     def on_appends_sent(self) -> None:
         """Have the engine send again what full queues have refused: it has no flow control of its own."""
@@ -434,8 +443,9 @@ class Guard:
     def _note_sent(self, peer: str, sequence: int) -> None:
         if self._confirmed_term != self._engine.term:
             self._confirmed_term = self._engine.term
-            self._sent, self._confirmed = {}, {}
-        self._sent.setdefault(peer, deque(maxlen=64)).append((sequence, self._now()))
+            self._sent.clear()
+            self._confirmed.clear()
+        self._sent[peer].append((sequence, self._now()))
 
     def _note_answered(self, peer: str, sequence: int) -> None:
         """`peer` knew of no later term when the append with this sequence number arrived, which was after it was sent."""
@@ -451,7 +461,7 @@ class Guard:
             return float("inf")
         now = self._now()
         confirmed = self._confirmed if self._confirmed_term == engine.term else {}
-        times = sorted([now, *(confirmed.get(p, NEVER) for p in engine.others)], reverse=True)
+        times = sorted([now, *[confirmed.get(p, NEVER) for p in engine.others]], reverse=True)
         return now - times[len(times) // 2]
 
     def waits_for_own_disk(self) -> bool:

@@ -150,6 +150,8 @@ class Journal:
 
     def voters(self, index: int | None = None) -> frozenset[str]:
         """The voters at `index`, which is not below the base, or at the end of the log."""
+        if not self._changes:
+            return self.base_voters
         return voter_set.fold(self.base_voters, (c for i, c in self._changes if index is None or i <= index))
 
     def change_after(self, index: int) -> bool:

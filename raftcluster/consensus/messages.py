@@ -23,6 +23,7 @@ ADDED = ("evidence", "compare", "digests", "alarms")
 _Check = Callable[[Any], bool]
 
 _MAX = 2**62
+_ARRAY = (list, tuple)
 LEAST_BYTES = 24
 """Length of the shortest operation, whose id has 16 bytes. A frame of shorter ones would keep the leader busy for long."""
 TERM_LEAP = 2**32
@@ -48,18 +49,18 @@ def _is_name(value: Any) -> bool:
 
 def _is_position(value: Any) -> bool:
     """[index, term]"""
-    return isinstance(value, list | tuple) and len(value) == 2 and _is_number(value[0]) and _is_number(value[1])
+    return isinstance(value, _ARRAY) and len(value) == 2 and _is_number(value[0]) and _is_number(value[1])
 
 
 def _is_known_time(value: Any) -> bool:
     """`cluster_time.Known`, whose term may be -1."""
-    pair = isinstance(value, list | tuple) and len(value) == 2
+    pair = isinstance(value, _ARRAY) and len(value) == 2
     return pair and _is_time(value[0]) and type(value[1]) is int and -1 <= value[1] < _MAX
 
 
 def _are_entries(value: Any) -> bool:
-    return isinstance(value, list | tuple) and all(
-        isinstance(e, list | tuple)
+    return isinstance(value, _ARRAY) and all(
+        isinstance(e, _ARRAY)
         and len(e) == 3
         and isinstance(e[0], bytes)
         and 0 < len(e[0]) < limits.APPEND_BYTES
@@ -70,7 +71,7 @@ def _are_entries(value: Any) -> bool:
 
 
 def _are_operations(value: Any) -> bool:
-    return isinstance(value, list | tuple) and all(isinstance(o, bytes) and len(o) >= LEAST_BYTES for o in value)
+    return isinstance(value, _ARRAY) and all(isinstance(o, bytes) and len(o) >= LEAST_BYTES for o in value)
 
 
 def _are_digests(value: Any) -> bool:

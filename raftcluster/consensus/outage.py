@@ -20,6 +20,8 @@ class OutageWatch:
 
     def update(self, replica: Replica, now: float) -> None:
         """Look at the replica, after it has received what has arrived."""
+        if self.current is None and now - self._led_at < limits.UPKEEP_SECONDS:
+            return
         heard = now if replica.engine.is_leader else replica.guard.election.leader_heard
         # A voter with a full disk keeps its leader in office, but acknowledges nothing.
         index = replica.engine.commit_index

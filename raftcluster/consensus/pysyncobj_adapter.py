@@ -20,7 +20,7 @@ Private members of `SyncObj` that are read or written:
 * `__raftNextIndex`, `__raftMatchIndex`: flow control, and acknowledgements clamped to the durable index.
 * `__raftLastApplied`, `__raftCommitIndex`: start at the checkpoint's index, and follow the install of a snapshot.
 * `__otherNodes`, `__readonlyNodes`: learners that become voters, and back.
-* `__newAppendEntriesTime`: when the next heartbeat is due.
+* `__newAppendEntriesTime`, `__connectedNodes`: when the next heartbeat is due, and commit notices to some followers only.
 
 Private methods that are called: `__onMessageReceived` and the four `__on[Readonly]Node[Dis]connected`, as a transport
 does; `__updateClusterConfiguration`, after the install of a snapshot. Those that are overridden say why where they stand.
@@ -38,7 +38,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Protocol
 
-from raftcluster import failpoints
+from raftcluster import failpoints, limits
 from raftcluster.consensus import operations, voter_set
 from raftcluster.consensus.journal import Journal
 from raftcluster.consensus.messages import Message
@@ -215,6 +215,7 @@ class Engine(_SyncObj):  # type: ignore[misc]
 
     guard: EngineGuard
     """Set by the guard itself, which is made after the engine."""
+    _SyncObj__connectedNodes: set[EnginePeer]
 
     def __init__(
         self,
@@ -236,6 +237,11 @@ class Engine(_SyncObj):  # type: ignore[misc]
         self._election_min, self._election_max = timing.election_min, timing.election_max
         self._peers: dict[str, EnginePeer] = {}
         self._campaign_term = -1
+        self._awaited: dict[str, int] = {}
+        """Follower -> the last index whose commit a caller there waits for."""
+        self._is_notice_deferred = False
+        self._notice_at = 0.0
+        """From when on all followers may get another commit notice."""
         conf = _engine.SyncObjConf(
             autoTick=False,
             journalFile=journal,
@@ -369,22 +375,29 @@ class Engine(_SyncObj):  # type: ignore[misc]
         journal.flush()
         if self._waits_for_disk():
             return
-        journal.synchronous = not self._SyncObj__otherNodes and self.guard.is_on("single") and not self.is_leader
+        if self.is_leader:
+            super()._onTick(timeToWait)
+        else:
+            self._follow_or_campaign()
+        journal.flush()
+
+    def _follow_or_campaign(self) -> None:
+        """Run the engine's tick only for an election: otherwise it does nothing but apply what is committed."""
+        journal = self.journal
         deadline: float = self._SyncObj__raftElectionDeadline
         if self._SyncObj__raftState == _CANDIDATE and journal.term_ticket > journal.done:
             # A candidate starts no other election before its vote for itself is durable.
             deadline = max(deadline, clock() + self.conf.appendEntriesPeriod)
-        if not self.is_leader:
-            campaign, deadline = self._may_campaign(deadline, clock())
-            # The engine compares the deadline with a later reading of the clock, so it is out of reach for this tick.
-            self._SyncObj__raftElectionDeadline = 0.0 if campaign else NEVER
+        campaign, deadline = self._may_campaign(deadline, clock())
+        self._SyncObj__raftElectionDeadline = 0.0 if campaign else deadline
+        if not campaign:
+            self._SyncObj__applyLogEntries()
+            return
+        journal.synchronous = not self._SyncObj__otherNodes and self.guard.is_on("single")
         try:
-            super()._onTick(timeToWait)
+            super()._onTick(0.0)
         finally:
             journal.synchronous = False
-            if self._SyncObj__raftElectionDeadline == NEVER:
-                self._SyncObj__raftElectionDeadline = deadline
-        journal.flush()
 
     def _waits_for_disk(self) -> bool:
         """True in a cluster of one whose disk is busy: it would count itself before its entries are durable."""
@@ -430,6 +443,7 @@ class Engine(_SyncObj):  # type: ignore[misc]
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         super()._SyncObj__sendAppendEntries()
+        self._is_notice_deferred = False
         self.guard.on_appends_sent()
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
@@ -442,7 +456,7 @@ class Engine(_SyncObj):  # type: ignore[misc]
             last = self.journal.last[1]
             self._checkCommandsToApply()
             if self.journal.last[1] == last:
-                self._SyncObj__sendAppendEntries()
+                self._send_commit_notice()
             self.journal.flush()
             self._flush()
         while self._SyncObj__raftLastApplied < self._SyncObj__raftCommitIndex and self._may_apply():
@@ -451,6 +465,35 @@ class Engine(_SyncObj):  # type: ignore[misc]
             self._apply(entry)
             self._SyncObj__raftLastApplied += 1
         return False  # the engine need not send appends for the new commit index
+
+    # ---- commit notices
+
+    def expedite(self, peer: str, index: int) -> None:
+        """Send `peer` the commits up to `index` without delay: a caller waits there."""
+        self._awaited[peer] = index
+
+    def send_deferred_notice(self) -> None:
+        """Let the next tick send the commit index, if a follower may lack it."""
+        if self._is_notice_deferred:
+            self._SyncObj__newAppendEntriesTime = 0.0
+
+    def _send_commit_notice(self) -> None:
+        """Send the commit index without an entry. In a busy cluster, a follower without callers gets it with the next entry, or
+        else with a heartbeat that is brought forward: a notice costs it a third of what the entry does."""
+        now = clock()
+        if now >= self._notice_at:  # A token bucket.
+            full = now - limits.NOTICE_BURST * limits.NOTICE_SECONDS
+            self._notice_at = max(self._notice_at, full) + limits.NOTICE_SECONDS
+            self._SyncObj__sendAppendEntries()
+            return
+        heartbeat = self._SyncObj__newAppendEntriesTime
+        connected = self._SyncObj__connectedNodes
+        if waiting := {self._peer(peer) for peer, index in self._awaited.items() if index > self.applied}:
+            self._SyncObj__connectedNodes = connected & waiting
+            self._SyncObj__sendAppendEntries()
+            self._SyncObj__connectedNodes = connected
+        self._SyncObj__newAppendEntriesTime = min(heartbeat, self._notice_at)
+        self._is_notice_deferred = True
 
     # ---- membership
 

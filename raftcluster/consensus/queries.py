@@ -47,6 +47,8 @@ class Queries:
         """Reads that have their index, until it is applied."""
         self._fresh_time: float | None = None
         """Cluster time at which this node's state was the leader's."""
+        self._fresh_soon: tuple[int, float] | None = None
+        """(index, time): `_fresh_time` once that index is applied."""
         self._probes: dict[int, _Probe] = {}
         self._last_probe = 0
         self._acks: dict[str, tuple[int, int]] = {}
@@ -97,6 +99,8 @@ class Queries:
 
     def serve(self) -> None:
         """Run the reads that have become possible, and fail those that wait for a former leader."""
+        if self._fresh_soon is not None and self._fresh_soon[0] <= self._engine.applied:
+            self._fresh_time, self._fresh_soon = max(self._fresh_time or 0.0, self._fresh_soon[1]), None
         if self._probes:
             confirmed, engine = self._confirmed(), self._engine
             for number, (term, index, done) in list(self._probes.items()):
@@ -157,14 +161,17 @@ class Queries:
 
     def on_append(self, message: Message) -> None:
         """Note how fresh this node's state is, from an append of the current leader."""
-        fresh = message.get("fresh")
-        if fresh is not None and message["commit_index"] <= self._engine.applied:
+        fresh, index = message.get("fresh"), message["commit_index"]
+        if fresh is not None and index <= self._engine.applied:
             self._fresh_time = max(self._fresh_time or 0.0, float(fresh))
+        elif fresh is not None:  # In a busy cluster every append brings a new commit index.
+            self._fresh_soon = (index, float(fresh))
 
     def on_message(self, peer: str, message: Message) -> None:
         """Handle a `read_...` message."""
         engine, kind, number = self._engine, message["type"], message["number"]
         if kind == "read_index":  # a follower needs the index of a read
+            engine.send_deferred_notice()
             self._probe(lambda index: self._send(peer, {"type": "read_at", "number": number, "index": index}))
         elif kind == "read_at":  # the leader's answer to it
             query = self._requests.pop((peer, number), None)

@@ -99,12 +99,15 @@ class Replica:
         """At the leader: packed operations for the next entries, in order and without copies. Where disks are slow all
         operations are sent again."""
         self._queue_bytes = 0
+        self._forwarders: set[str] = set()
+        """The peers that have forwarded operations since the queue was last empty."""
         self._last_leader: tuple[str | None, int] = (None, 0)
         self._leader_linked = False
         self._resend_at = 0.0
         self._last_stamp = 0
         self._stamp_term = -1
         self._steer_at = 0.0
+        self._upkeep_at = 0.0
         self._last_time = 0
         self._checkpointing = False
         self._checkpoint_at = ports.now()
@@ -145,6 +148,7 @@ class Replica:
         """Handle a message of `peer`. Raises `FrameError` if it is malformed; the caller then closes that link."""
         kind = messages.check(message, self.engine.term)
         if kind == "forward":
+            self._forwarders.add(peer)
             self._enqueue(message["operations"])
         elif kind.startswith("read_"):
             self.queries.on_message(peer, message)
@@ -177,10 +181,16 @@ class Replica:
         if (self.engine.leader, self.engine.term) != self._last_leader:
             self._watch_leader()
             self._route()
-        self.leadership.step(self.ports.now())
         self._answer_changes()
         self.queries.serve()
-        self._checkpoint()
+        now = self.ports.now()
+        if now >= self._upkeep_at or self.leadership.is_transferring:
+            self._upkeep_at = now + limits.UPKEEP_SECONDS
+            self.leadership.step(now)
+            self.store.renew()  # An idle node has no checkpoints, and its file would grow with every sweep.
+        is_due = now - self._checkpoint_at >= self.timing.checkpoint
+        if is_due or self.applier.overlay.keys >= self.bounds.checkpoint_keys:
+            self.checkpoint_now()
         self.journal.flush()
 
     def _durable(self, ticket: int) -> None:
@@ -316,6 +326,10 @@ class Replica:
             batch.append(packed)
             size += len(packed)
         self._queue_bytes -= size
+        for peer in self._forwarders:
+            self.engine.expedite(peer, last_index + 1)
+        if not self._queue:
+            self._forwarders.clear()
         self._last_stamp = max(self._last_stamp, int(time) + advanced)
         return [operations.encode_entry(self._last_stamp, batch)]
 
@@ -337,13 +351,6 @@ class Replica:
         return self._last_time
 
     # ---- checkpoints and snapshots
-
-    def _checkpoint(self) -> None:
-        """Begin a checkpoint when it is due."""
-        self.store.renew()  # An idle node has no checkpoints, and its file would grow with every sweep.
-        due = self.ports.now() - self._checkpoint_at >= self.timing.checkpoint
-        if due or self.applier.overlay.keys >= self.bounds.checkpoint_keys:
-            self.checkpoint_now()
 
     def checkpoint_now(self) -> None:
         """Begin a checkpoint at the applied index, unless one is under way or nothing is new. It may be ahead of the durable log:

@@ -109,7 +109,7 @@ def test_an_answer_to_the_read_of_a_process_before_is_none_to_this_one() -> None
     lab.take("n2", "n1")
     second, told = ask()
     command = lab.command("n1")
-    lab.flow(["n1", "n3"])
+    lab.flow(["n1", "n3"], seconds=0.05)  # In all, less than n2's election time-out.
     assert lab.acknowledged[command]
     for number, expected in ((first, []), (second, ["read"])):
         lab.nodes["n2"].deliver("n1", {"type": "read_at", "number": number, "index": 1})

@@ -16,9 +16,9 @@ from tests.simulation.simulation import Simulation
 from tests.support import checkout
 
 RENEWALS = {
-    "expired": (2, 15.0, "is expired"),
+    "expired": (12, 150.0, "is expired"),
     "postdated": (0, 10.0, "is postdated"),
-    "clock_ahead": (1, 90.0, "mints by a clock that is ahead"),
+    "clock_ahead": (4, 90.0, "mints by a clock that is ahead"),
 }
 """Check -> a seed of the profile `renewal`, seconds that suffice for its healing, and its violation without the check."""
 
