@@ -90,6 +90,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.lifecycle.destruction import bury as bury
     from raftcluster.lifecycle.rejoin import rejoin as rejoin
     from raftcluster.lifecycle.scrub import scrub as scrub, verify_config as verify_config
+    from raftcluster.machines.greylist.check import Mail as Mail
     from raftcluster.machines.leases.machine import LeaseHeld as LeaseHeld, LeaseLost as LeaseLost
     from raftcluster.machines.notifications.machine import Notification as Notification
     from raftcluster.machines.quarantine.envelope import Envelope as Envelope
@@ -138,6 +139,7 @@ _HOMES: typing.Final = {
     "raftcluster.greylist.predecessors.move": "move_in",
     "raftcluster.greylist.lists.pitfalls": "list_warning",
     "raftcluster.greylist.verdict": "Verdict",
+    "raftcluster.machines.greylist.check": "Mail",
     "raftcluster.apis.leases.api": "Leases",
     "raftcluster.apis.leases.holder": "Lease",
     "raftcluster.machines.leases.machine": "LeaseHeld LeaseLost",

@@ -228,6 +228,7 @@ LIST_UPLOAD_SECONDS: Final = 600.0  # of cluster time without a new part, after 
 LIST_STEP_SECONDS: Final = 10.0  # deadline of each command of an import, which then survives an election
 LIST_EXPRESSIONS: Final = 1_000  # regular expressions of a file; 50 of them are one pass over a name
 LIST_EXPRESSION_STEPS: Final = 1_000  # of one when it is compiled, which bounds its work per character
+CHECK_PARTS: Final = 32_768  # clients, names, and recipients, whose forms the extension remembers
 LIST_LOOKUPS: Final = 4_096  # clients, and recipients, that a node remembers to be on no list
 
 # --- configuration

@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from raftcluster.greylist.idn import to_ascii_address
 from raftcluster.limits import ADDRESS_BYTES
 from raftcluster.machines.greylist.rules import normal_recipient, normal_sender, to_bytes
-from raftcluster.native import in_c
 
 _RECIPIENTS_KEPT: Final = 4_096
 _TAG: Final = re.compile(rb"(?:^|(?<==))(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=[^@])")
@@ -47,7 +46,6 @@ def recipient_forms(recipient: str | bytes) -> RecipientForms:
     return RecipientForms(normal, in_ascii, in_ascii.rpartition(b"@")[2], mailbox_of(normal), b"xn--" in in_ascii)
 
 
-@in_c
 def simple_sender(sender: str | bytes) -> bytes:
     """A short cut for many senders: the address in lower case if that is its normal form, and its only one. Otherwise empty."""
     address = (sender.encode("ascii", "replace") if isinstance(sender, str) else sender).lower()
@@ -66,7 +64,6 @@ def plain_sender(given: str | bytes, normal: bytes) -> bytes:
     return plain_address(normal)
 
 
-@in_c
 def service_of(sender: bytes) -> bytes:
     """A plain sender with `#` for identifiers that change with each message. The last two labels of the domain stay."""
     local, at, domain = sender.rpartition(b"@")

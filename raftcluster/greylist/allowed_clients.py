@@ -45,6 +45,11 @@ class AllowedClients:
         """True if `refresh` must be called before a check."""
         return self._stale and time.monotonic() >= self._look + LATE_SECONDS - LOOK_SECONDS
 
+    @property
+    def is_empty(self) -> bool:
+        """True if `allow` is false for every network."""
+        return not self._keys
+
     def refresh(self) -> None:
         """Read the new keys, page by page. Waits for the tick thread."""
         self._stale, self._look = False, time.monotonic() + LOOK_SECONDS

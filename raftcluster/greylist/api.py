@@ -8,7 +8,7 @@ The way of a check:
    deadline, or `replicate` is off, this node answers alone.
 3. The outcome becomes a `Verdict`, which is logged.
 
-`dns_checks` may overturn an exemption of step 1, or a verdict of step 2.
+`dns_checks` may overturn an exemption of step 1, or a verdict of step 2. Usual mail takes these steps in `batches`, a list at a time.
 
 So a check always has a verdict; only arguments that can never be checked raise `Rejected`.
 """
@@ -20,19 +20,21 @@ import logging
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, cast
 
 from raftcluster import limits
 from raftcluster.aio import Answers, twin
-from raftcluster.arguments import check_deadline, invalid, to_seconds
+from raftcluster.arguments import check_deadline, to_seconds
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.feature_gate import OPEN, FeatureGate
 from raftcluster.greylist import provider_ranges
 from raftcluster.greylist.allowed_clients import AllowedClients
+from raftcluster.greylist.answer_sheet import AnswerSheet, check_mail, check_types, to_mails
+from raftcluster.greylist.batches import Answer, Batch, Batches, OnAnswers, answer_one, at_places
 from raftcluster.greylist.client_names import load_suffixes
 from raftcluster.greylist.correspondents import Correspondents
 from raftcluster.greylist.decider import Decider, OnVerdict
@@ -78,10 +80,10 @@ from raftcluster.machines.greylist.settings import (
     DURATIONS,
     SHORT_DELAY,
     Settings,
+    SettingsRevision,
     check_names,
     features_needed,
 )
-from raftcluster.native import in_c
 
 log = logging.getLogger("raftcluster.greylist")
 
@@ -94,21 +96,8 @@ _NO_ADDRESS: Final = b"\0"
 _Answer = tuple[Verdict | None, RaftclusterError | None]
 
 
-def check_types(mail: Mail) -> None:
-    """Raise `Rejected` for an argument of a check that has the wrong type."""
-    given: dict[str, object] = mail._asdict()
-    if not isinstance(given["client"], str):
-        raise invalid("client", mail.client, "give the IP address as text")
-    for name in ("sender", "recipient"):
-        if not isinstance(given[name], (str, bytes)):
-            raise invalid(name, given[name], 'give the address as text; the null sender is ""')
-    for name in ("client_name", "instance", "helo"):
-        if not isinstance(given[name], str | None):
-            raise invalid(name, given[name], "give text")
-
-
 class Greylist:
-    """Checks, explanations, statistics and settings. Every method may be called from any thread; `submit` also from a node's callback, all
+    """Checks, explanations, statistics and settings. Every method may be called from any thread; `submit` and `submit_many` also from a node's callback, all
     others wait. Times are in seconds."""
 
     def __init__(
@@ -121,12 +110,18 @@ class Greylist:
         gate: FeatureGate = OPEN,
         outage: Callable[[], Outage | None] = lambda: None,
         is_tick_thread: Callable[[], bool] = lambda: False,
+        *,
+        on_decided_many: Callable[[Sequence[Mail], Sequence[Verdict], str], None] | None = None,
+        call_soon: Callable[[Callable[[], None]], None] = lambda work: work(),
     ) -> None:
         """`local` is the node's own store; without one `on_unavailable = local` defers. `on_decided` writes the mail log, and
-        `enable_feature` is `Members.enable_feature`. Without `nameservers` nothing is looked up in DNS."""
+        `enable_feature` is `Members.enable_feature`. Without `nameservers` nothing is looked up in DNS. Single checks are collected until
+        `call_soon` runs its argument."""
         self._host, self._enable_feature, self._is_tick_thread = host, enable_feature, is_tick_thread
         self.decided = on_decided
         """Receives each mail, its verdict and the source of the check. Must not block."""
+        self.decided_many = on_decided_many or self._decided_each
+        """`decided` for lists of mails and of their verdicts."""
         self._node = node_label(host.id)
         self._local = None if local is None else LocalDecisions(host, local, self._node)
         self.lists = GreylistLists(host, enable_feature)
@@ -141,6 +136,9 @@ class Greylist:
         self.correspondents = Correspondents(host, self._decider)
         """The addresses that local users write to."""
         self._dns = None if nameservers is None else DnsChecks(Lookups(nameservers), self._decider, self._exempt)
+        self._batches = Batches(
+            host, self._decider, self._dns, self.lists, self._allowed_clients, self._report, call_soon
+        )
         self._answers: Answers | None = None
         """For the event loop that has called `acheck` last."""
 
@@ -170,15 +168,14 @@ class Greylist:
         received, with an empty null sender. `instance` names the SMTP transaction: a repetition for the same recipient in the same
         transaction gets the same verdict and counts once. `helo` is logged, and stands for the null sender in SPF.
         """
-        if self._is_tick_thread():
-            raise Rejected("a callback on the tick thread must not wait", subject="thread", remedy="use submit")
+        self._check_may_wait("submit")
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
         answers: SimpleQueue[_Answer] = SimpleQueue()
         self._submit(lambda *answer: answers.put(answer), mail, "", deadline)
         try:
             answer = answers.get(timeout=deadline + GRACE_SECONDS)
         except Empty:
-            answer = self._without_node(mail, deadline)
+            answer = self._without_node(mail)
         return self._logged(mail, *answer)
 
     async def acheck(
@@ -196,19 +193,18 @@ class Greylist:
     ) -> Verdict:
         """`check` from asyncio."""
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        loop, answers = asyncio.get_running_loop(), self._answers
-        if answers is None or answers.loop is not loop:
-            answers = self._answers = Answers(loop)
-        future: asyncio.Future[_Answer | tuple[()]] = loop.create_future()
-        if self._may_read(mail):
-            await asyncio.to_thread(self._submit_afresh, partial(answers.put, future), mail, deadline)
+        answers = self._answers_of_loop()
+        future: asyncio.Future[_Answer | tuple[()]] = answers.loop.create_future()
+        if self._may_read((mail,)):
+            await asyncio.to_thread(
+                self._afresh, partial(self._submit, partial(answers.put, future), mail, "", deadline)
+            )
         else:
             self._submit(partial(answers.put, future), mail, "", deadline)
         answers.expect(future, deadline + GRACE_SECONDS)
-        answer = await future or await asyncio.to_thread(self._without_node, mail, deadline)
+        answer = await future or await asyncio.to_thread(self._without_node, mail)
         return self._logged(mail, *answer)
 
-    @in_c
     def submit(
         self,
         callback: OnVerdict,
@@ -233,33 +229,123 @@ class Greylist:
         mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
         self._submit(callback, mail, source, deadline)
 
-    @in_c
+    def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
+        """`check` for each of `mails`, at a fraction of the cost. Returns their verdicts in the same order.
+
+        If a mail can never be checked, none is: the `Rejected` names its place, as `mails[3]`.
+        """
+        self._check_may_wait("submit_many")
+        done = threading.Event()
+        sheet = AnswerSheet(to_mails(mails), done.set)
+        self._submit_all(sheet, deadline)
+        done.wait(deadline + GRACE_SECONDS)
+        return self._logged_many(sheet)
+
+    async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
+        """`check_many` from asyncio."""
+        answers = self._answers_of_loop()
+        future: asyncio.Future[object] = answers.loop.create_future()
+        sheet = AnswerSheet(to_mails(mails), partial(answers.put, future))
+        if self._may_read(sheet.mails):
+            await asyncio.to_thread(self._afresh, partial(self._submit_all, sheet, deadline))
+        else:
+            self._submit_all(sheet, deadline)
+        answers.expect(future, deadline + GRACE_SECONDS)
+        await future
+        return self._logged_many(sheet)
+
+    def submit_many(
+        self, callback: OnAnswers, mails: Iterable[Mail], *, source: str = API, deadline: float = limits.CALL_SECONDS
+    ) -> None:
+        """`check_many` without waiting: calls `callback(places, answers)` until each place in `mails` has had its answer, once.
+
+        An answer is a verdict, or the `Rejected` of a mail that can never be checked; the other mails are checked all the same. A mail
+        that waits for DNS does not hold up the others. Otherwise as `submit`; with an empty `source` the caller calls `decided_many`.
+        """
+        check_deadline(deadline)
+        end, mails = time.monotonic() + deadline, to_mails(mails)
+        self._submit_batch(partial(self._answer_many, callback, mails, source), self._batches.pack(mails), end)
+
+    def _submit_all(self, sheet: AnswerSheet, deadline: float) -> None:
+        """Submit all mails or, raising `Rejected`, none."""
+        check_deadline(deadline)
+        end, batch = time.monotonic() + deadline, self._batches.pack(sheet.mails)
+        if not all(batch.commands):
+            for place, command in enumerate(batch.commands):
+                if command is None:
+                    check_mail(sheet.mails[place], place)
+        self._submit_batch(sheet.put, batch, end)
+
+    def _submit_batch(self, on_answers: OnAnswers, batch: Batch, end: float) -> None:
+        places, usual = batch.usual()
+        if places:
+            self._batches.submit(usual, places, on_answers, end)
+        if usual is batch:
+            return
+        at_once: dict[int, Answer] = {}
+        for place in (at for at, command in enumerate(batch.commands) if command is None):
+            try:
+                if isinstance(request := self._begin(batch.mails[place]), Verdict):
+                    at_once[place] = request
+                else:
+                    (self._dns or self._decider).submit(request, partial(answer_one, on_answers, place), end)
+            except RaftclusterError as error:
+                at_once[place] = error
+        if at_once:
+            on_answers(list(at_once), list(at_once.values()))
+
     def _submit(self, callback: OnVerdict, mail: Mail, source: str, deadline: float) -> None:
-        """The one way of all checks. Raises `Rejected`."""
-        self._decide(self._begin(mail, deadline), partial(self._answer, callback, mail, source), deadline)
-
-    def _submit_afresh(self, callback: OnVerdict, mail: Mail, deadline: float) -> None:
-        """`_submit` off the event loop. Reads the settings, so that the next checks on the loop need not."""
-        self._decider.fresh_settings()
-        self._submit(callback, mail, "", deadline)
-
-    def _decide(self, request: CheckRequest | Verdict, on_verdict: OnVerdict, deadline: float) -> None:
-        if isinstance(request, Verdict):
+        """The way of single checks. Raises `Rejected`."""
+        check_deadline(deadline)
+        if self._batches.collect(callback, mail, source, deadline):
+            return
+        on_verdict = partial(self._answer, callback, mail, source)
+        if isinstance(request := self._begin(mail), Verdict):
             on_verdict(request, None)
         else:
             (self._dns or self._decider).submit(request, on_verdict, time.monotonic() + deadline)
 
-    def _without_node(self, mail: Mail, deadline: float) -> _Answer:
+    def _afresh(self, submit: Callable[[], None]) -> None:
+        """Submit off the event loop. Reads the settings, so that the next checks on the loop need not."""
+        self._decider.fresh_settings()
+        submit()
+
+    def _check_may_wait(self, instead: str) -> None:
+        if self._is_tick_thread():
+            raise Rejected("a callback on the tick thread must not wait", subject="thread", remedy=f"use {instead}")
+
+    def _answers_of_loop(self) -> Answers:
+        loop, answers = asyncio.get_running_loop(), self._answers
+        if answers is None or answers.loop is not loop:
+            answers = self._answers = Answers(loop)
+        return answers
+
+    def _without_node(self, mail: Mail) -> _Answer:
         """The answer for a caller that has waited in vain, because the tick thread or the disk hangs."""
-        if isinstance(request := self._begin(mail, deadline), Verdict):
+        if isinstance(request := self._begin(mail), Verdict):
             return request, None
         answers: SimpleQueue[_Answer] = SimpleQueue()
-        error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
+        error = self._overdue_error()
         self._decider.without_cluster(request, lambda *answer: answers.put(answer), error)
         try:
             return answers.get(timeout=GRACE_SECONDS)
         except Empty:  # The node's own table waits for the disk.
             return self._decider.overdue(request, error), None
+
+    def _overdue_error(self) -> OutcomeUnknown:
+        return OutcomeUnknown("the node did not answer in time", subject=self._host.name)
+
+    def _logged_many(self, sheet: AnswerSheet) -> list[Verdict]:
+        """The verdicts for a caller that has waited. `on_unavailable` gives those that are overdue, without waiting again."""
+
+        def overdue(mail: Mail) -> Verdict:
+            request = CheckRequest(self._host.id, self._node, self._decider.known or SettingsRevision(0, {}), mail)
+            return self._decider.overdue(request, self._overdue_error())
+
+        verdicts = sheet.verdicts(overdue)
+        if verdicts:
+            self.decided_many(sheet.mails, verdicts, API)
+        return verdicts
 
     def _logged(self, mail: Mail, verdict: Verdict | None, error: RaftclusterError | None) -> Verdict:
         """The verdict for a caller that has waited. Raises the error."""
@@ -268,9 +354,10 @@ class Greylist:
         self.decided(mail, verdict, API)
         return verdict
 
-    def _begin(self, mail: Mail, deadline: float) -> CheckRequest | Verdict:
+    def _begin(self, mail: Mail) -> CheckRequest | Verdict:
         """The request for the decider; or the verdict, if no look-up is needed. Raises `Rejected`."""
-        check_deadline(deadline)
+        if getattr(mail, "pool", True):  # also for what is no `Mail`
+            check_types(mail)
         known = self._decider.known
         if known is None or known.is_selective or mail.spf_pass:
             known = self._decider.fresh_settings()
@@ -327,18 +414,40 @@ class Greylist:
         ruling = self.lists.rule(request.client, name, sender, request.recipient, opted_in_only)
         return SILENT if ruling is None else ruling.rule
 
-    def _may_read(self, mail: Mail) -> bool:
-        """True if `_submit` may have to read tables, which waits for the tick thread."""
-        known = self._decider.known
-        return (
-            known is None
-            or known.is_selective
-            or mail.spf_pass
-            or self.lists.due
-            or self._allowed_clients.late
-            or self._decider.is_stale
-            or bool(known.settings.inherited and self._decider.inherited.has_keys(known.settings, mail))
-        )
+    def _may_read(self, mails: Sequence[object]) -> bool:
+        """True if submitting may have to read tables, which waits for the tick thread."""
+        decider = self._decider
+        if (known := decider.known) is None or known.is_selective:
+            return True
+        if self.lists.due or self._allowed_clients.late or decider.is_stale:
+            return True
+        if not known.settings.inherited:
+            return False
+        return any(isinstance(each, Mail) and decider.inherited.has_keys(known.settings, each) for each in mails)
+
+    def _decided_each(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
+        for mail, verdict in zip(mails, verdicts, strict=True):
+            self.decided(mail, verdict, source)
+
+    def _report(self, mails: Sequence[Mail], answers: Sequence[Answer], source: str) -> None:
+        """Call `decided_many` for those answers that are verdicts."""
+        if {*map(type, answers)} != {Verdict}:
+            places = [at for at, answer in enumerate(answers) if isinstance(answer, Verdict)]
+            mails, answers = at_places(mails, places), at_places(answers, places)
+        try:
+            self.decided_many(mails, cast("Sequence[Verdict]", answers), source)
+        except Exception:  # The callers get their verdicts all the same.
+            log.exception("verdicts could not be logged")
+
+    def _answer_many(
+        self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
+    ) -> None:
+        if source:
+            self._report(at_places(mails, places), answers, source)
+        try:
+            callback(places, answers)
+        except Exception:  # It is the embedding product's code, and must not end the node's thread.
+            log.exception("a caller's callback failed")
 
     def _answer(
         self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict | None, error: RaftclusterError | None

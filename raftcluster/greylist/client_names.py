@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from publicsuffixlist import PublicSuffixList
 
 _NAMES_KEPT: Final = 16_384
+_RECENT_NAMES: Final = 1_024  # One check asks several times.
+_DIGIT: Final = re.compile("[0-9]")
 _NAME: Final = re.compile(r"(?=.{,253}$)(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*")
 
 
@@ -41,14 +43,13 @@ _SERIAL: Final = re.compile(r"(?<!ptr)(?<![0-9])[0-9]{4}|(?=[a-f]*[0-9])[0-9a-f]
 
 def is_dial_up(name: str | None, client: str) -> bool:
     """True for a name that a provider has generated for a customer's line or rented host. False without a name. `client` is the address."""
-    host, organisation = _split(name)
-    if _ACCESS.search(host):
-        return True
-    if not host or _MAIL.search(host):
-        return False
-    if _CUSTOMER.search(host):
-        return True
-    return not _MAIL_FIRM.search(organisation) and bool(_SERIAL.search(host) or _has_address(host, client))
+    is_generated = _is_generated(name)
+    return _has_address(_split(name)[0], client) if is_generated is None else is_generated
+
+
+def depends_on_address(name: str | None) -> bool:
+    """True if `is_dial_up` and `pool_of` may differ between the clients of this name."""
+    return _is_generated(name) is None
 
 
 def is_access_line(name: str | None) -> bool:
@@ -79,6 +80,22 @@ def load_suffixes() -> None:
     _suffixes()
 
 
+@lru_cache(maxsize=_RECENT_NAMES)
+def _is_generated(name: str | None) -> bool | None:
+    """`is_dial_up` by the name alone; None if that holds only for a client whose address is in the name."""
+    host, organisation = _split(name)
+    if _ACCESS.search(host):
+        return True
+    if not host or _MAIL.search(host):
+        return False
+    if _CUSTOMER.search(host):
+        return True
+    if _MAIL_FIRM.search(organisation) or (not _DIGIT.search(host) and "-" not in host):
+        return False
+    return True if _SERIAL.search(host) else None
+
+
+@lru_cache(maxsize=_RECENT_NAMES)
 def _split(name: str | None) -> tuple[str, str]:
     """The labels before the registered domain, and that domain."""
     name = (name or "").lower().rstrip(".")

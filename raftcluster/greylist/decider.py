@@ -17,9 +17,10 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from copy import copy
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 from raftcluster import limits
@@ -32,17 +33,20 @@ from raftcluster.greylist.local_decisions import LocalDecisions
 from raftcluster.greylist.reply import to_reply
 from raftcluster.greylist.request import CheckRequest
 from raftcluster.greylist.verdict import Verdict, undecided
-from raftcluster.host import Consistency, Host, Outage
+from raftcluster.host import BatchCompletion, Consistency, Errors, Host, Outage, submit_many
 from raftcluster.machine import ReadTables
 from raftcluster.machines.greylist import aliases, check
-from raftcluster.machines.greylist.check import CheckOutcome
+from raftcluster.machines.greylist.check import ACCESS_LINE, CLIENT, FLAGS_AT, KEY_AT, RESULT, CheckOutcome, Mail
 from raftcluster.machines.greylist.machine import NAME, read_former_widths, read_settings
-from raftcluster.machines.greylist.rules import DEFER, PASS, Action
+from raftcluster.machines.greylist.rules import DEFER, PASS, Action, normal_recipient
 from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 
 DEGRADED_KEPT: Final = 10_000  # triplets whose degraded answers `explain` can count
 CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)  # errors of the node, not of the request
 INSTANCES_KEPT: Final = 10_000  # SMTP transactions whose header is remembered; they take seconds
+VERDICTS_KEPT: Final = (
+    4_096  # of each kind; equal ones are shared, because making one costs as much as packing its check
+)
 FRESH_SECONDS: Final = 1.0  # the greatest age of settings that exempt mail from the check
 OUTAGE_SHARE: Final = 1 / 3  # of its deadline that an outage must have lasted before a check does not wait
 LOCAL_SHARE: Final = 0.2  # of its deadline that is kept at most for a decision by this node
@@ -81,8 +85,6 @@ class Decider:
         self.inherited = InheritedRecords(host)
         self._lock = threading.Lock()
         self._read_at = 0.0
-        self._deferral: tuple[bytes, SettingsRevision | None, Verdict] = (b"", None, _KNOWN)
-        """The last result that deferred, its settings and its verdict: first attempts at the same moment have the same."""
         self._degraded: OrderedDict[bytes, int] = OrderedDict()
         self.headers: OrderedDict[str, bytes] = OrderedDict()
         """SMTP instance -> id of the request whose recipient has the message's header."""
@@ -107,6 +109,30 @@ class Decider:
             self._local.merge_first(request.key, merged_by, partial(self._propose, request, on_verdict, end))
         else:
             self._propose(request, on_verdict, end)
+
+    def submit_many(self, checks: Sequence[tuple[CheckRequest, OnVerdict]], end: float) -> None:
+        """`submit` for each. Those that go straight to the cluster travel together."""
+        current, together = self.known, []
+        is_direct = current is not None and current.replicate and not current.settings.inherited
+        for request, on_verdict in checks:
+            if is_direct and request.current is current and self.without_unmerged([request.command])[0]:
+                together.append((request, on_verdict))
+            else:
+                self.submit(request, on_verdict, end)
+
+        def on_results(results: list[Value], errors: Errors) -> None:
+            for at, (request, on_verdict) in enumerate(together):
+                self.on_result(request, on_verdict, end, results[at], errors.get(at))
+
+        if current is not None and together:
+            commands, ids = [each.command for each, _ in together], [each.operation for each, _ in together]
+            self.propose_many(current, commands, ids, on_results, end)
+
+    def without_unmerged(self, commands: list[bytes | None]) -> list[bytes | None]:
+        """The commands, with None for those whose triplet may have a record on this node that must be merged first."""
+        if (local := self._local) is None or not local.may_have_records:
+            return commands
+        return [None if each is None or local.may_have(each[KEY_AT]) else each for each in commands]
 
     # --- settings
 
@@ -180,7 +206,7 @@ class Decider:
         self, request: CheckRequest, on_verdict: OnVerdict, end: float, error: RaftclusterError | None = None
     ) -> None:
         """Submit to the cluster. `error`: this node's record of the triplet could not be merged."""
-        on_result = partial(self._on_result, request, on_verdict, end)
+        on_result = partial(self.on_result, request, on_verdict, end)
         if error is None:
             try:
                 seconds = self._cluster_seconds(request.current, seconds_until(end))
@@ -190,7 +216,22 @@ class Decider:
                 error = stopped
         self.without_cluster(request, on_verdict, error)
 
-    def _on_result(
+    def propose_many(
+        self,
+        current: SettingsRevision,
+        commands: Sequence[Value],
+        ids: Sequence[bytes | None],
+        on_results: BatchCompletion,
+        end: float,
+    ) -> None:
+        """Submit commands to the cluster. `on_results` also gets the error of a node that takes none."""
+        try:
+            seconds = self._cluster_seconds(current, seconds_until(end))
+            submit_many(self._host, NAME, commands, on_results, ids=ids if any(ids) else None, deadline=seconds)
+        except RaftclusterError as error:
+            on_results([None] * len(commands), {at: copy(error) for at in range(len(commands))})
+
+    def on_result(
         self,
         request: CheckRequest,
         on_verdict: OnVerdict,
@@ -198,12 +239,16 @@ class Decider:
         result: Value,
         error: RaftclusterError | None,
     ) -> None:
+        """Continue with the cluster's answer to a request."""
         if isinstance(error, CANNOT_DECIDE):
             self.without_cluster(request, on_verdict, error)
         elif error is not None:
             on_verdict(None, error)
         elif type(result) is bytes:
-            on_verdict(self._verdict(request, result), None)
+            outcome = CheckOutcome.unpack(result)
+            if request.hinted and outcome.passes != check.SERVED:
+                self._allowed_clients.drop(request.network)
+            on_verdict(self._verdict(request, outcome), None)
             if self._allowed_clients.due:
                 self._allowed_clients.refresh()  # Does not wait: this is the tick thread.
         else:  # The check was made under older settings than these.
@@ -246,9 +291,9 @@ class Decider:
                 settings = request.current.settings
                 on_verdict(self._undecided(request, settings, PASS if settings.training else DEFER, error), None)
             elif request.current.replicate:
-                on_verdict(self._count_degraded(request, replace(self._meaning(request, answer), degraded=True)), None)
+                on_verdict(self._count_degraded(request, replace(self._verdict(request, answer), degraded=True)), None)
             else:
-                verdict = self._meaning(request, answer)
+                verdict = self._verdict(request, answer)
                 with self._lock:
                     self.unshared[verdict.action] += 1
                 on_verdict(verdict, None)
@@ -260,34 +305,54 @@ class Decider:
 
     # --- verdicts
 
-    def _verdict(self, request: CheckRequest, result: bytes) -> Verdict:
-        """The verdict for the state machine's result."""
-        known, under, verdict = self._deferral
-        if known == result and under is request.current and not request.is_access_line:
-            return verdict
-        outcome = CheckOutcome.unpack(result)
-        if request.hinted and outcome.passes != check.SERVED:
-            self._allowed_clients.drop(request.network)
-        verdict = self._meaning(request, outcome)
-        if not outcome.passes and not request.is_access_line and "%r" not in request.current.settings.text:
-            self._deferral = (result, request.current, verdict)
-        return verdict
+    def verdicts(
+        self,
+        current: SettingsRevision,
+        mails: Sequence[Mail],
+        commands: Sequence[bytes],
+        ids: Sequence[bytes | None],
+        results: list[Value],
+    ) -> list[Verdict | None]:
+        """The verdicts for the results of a batch; None for a result that needs `on_result`."""
+        verdicts: list[Verdict | None] = []
+        deferrals: tuple[dict[bytes, Verdict], ...] = ({}, {})  # First attempts in one entry have equal results.
+        is_same_text = "%r" not in current.settings.text
+        for mail, command, ident, result in zip(mails, commands, ids, results, strict=True):
+            flags = command[FLAGS_AT]
+            if type(result) is not bytes or (flags & CLIENT and result[0] != check.SERVED):
+                verdict = None
+            elif result[1] and result[0] == check.PASSED:
+                verdict = _KNOWN
+            elif (verdict := (shared := deferrals[flags & ACCESS_LINE > 0]).get(result)) is None:
+                verdict = self._meaning(current, mail, flags, ident, RESULT.unpack(result))
+                if is_same_text and result[0] == check.DEFERRED:
+                    shared[result] = verdict
+            verdicts.append(verdict)
+        if self._allowed_clients.due and any(verdicts):
+            self._allowed_clients.refresh()  # Does not wait: this is the tick thread.
+        return verdicts
 
-    def _meaning(self, request: CheckRequest, outcome: CheckOutcome) -> Verdict:
+    def _verdict(self, request: CheckRequest, outcome: CheckOutcome) -> Verdict:
+        return self._meaning(request.current, request.mail, request.command[FLAGS_AT], request.id, outcome)
+
+    def _meaning(
+        self, current: SettingsRevision, mail: Mail, flags: int, ident: bytes | None, outcome: tuple[int, ...]
+    ) -> Verdict:
+        """The verdict for the fields of a `CheckOutcome`. `flags` and `ident` are those of the command."""
         passes, before, _, left, delayed = outcome
+        settings = current.settings
         if passes:
             if passes != check.PASSED:
                 return _WITHOUT_WAIT[passes]
             if before:
                 return _KNOWN
-            header = self._header(request, delayed // 1000)
-            return Verdict(action=PASS, reason="waited", delayed_seconds=delayed // 1000, header=header)
-        current, seconds = request.current, -(-left // 1000)
-        reason = "new" if left == request.waits.delay else "early"
-        if current.settings.training:
-            return Verdict(action=PASS, reason=reason, seconds_left=seconds, training=True)
-        text = to_reply(current.settings.text, seconds, request.recipient)
-        return Verdict(action=DEFER, reason=reason, seconds_left=seconds, text=text)
+            header = settings.header if self._has_header(settings, mail.instance, ident) else ""
+            return _first_pass(delayed // 1000, header, self._host.name)
+        waits, seconds = current.access_line_waits if flags & ACCESS_LINE else current.waits, -(-left // 1000)
+        recipient = bytes(normal_recipient(mail.recipient)) if "%r" in settings.text else b""
+        return _deferral(
+            "new" if left == waits.delay else "early", seconds, settings.training, settings.text, recipient
+        )
 
     def _undecided(self, request: CheckRequest, settings: Settings, action: Action, error: RaftclusterError) -> Verdict:
         verdict = undecided(action, error.code, settings.delay, settings.text, request.recipient)
@@ -306,16 +371,27 @@ class Decider:
         with self._lock:
             return self._degraded.get(key, 0)
 
-    def _header(self, request: CheckRequest, seconds: int) -> str | None:
-        """The header X-Greylist for a first pass; None when another recipient of the message has it, and in training, where nothing was delayed."""
-        settings = request.current.settings
+    def _has_header(self, settings: Settings, instance: str | None, ident: bytes | None) -> bool:
+        """True if a first pass gets the header X-Greylist: not if another recipient of the message has it, nor in training."""
         if settings.training or not settings.header:
-            return None
-        if request.instance and request.id is not None:
-            with self._lock:
-                owner = self.headers.setdefault(request.instance, request.id)
-                if len(self.headers) > INSTANCES_KEPT:
-                    self.headers.popitem(last=False)
-            if owner != request.id:
-                return None
-        return "X-Greylist: " + settings.header.replace("%s", str(seconds)).replace("%h", self._host.name)
+            return False
+        if not instance or ident is None:
+            return True
+        with self._lock:
+            owner = self.headers.setdefault(instance, ident)
+            if len(self.headers) > INSTANCES_KEPT:
+                self.headers.popitem(last=False)
+        return owner == ident
+
+
+@lru_cache(maxsize=VERDICTS_KEPT)
+def _first_pass(seconds: int, header: str, node: str) -> Verdict:
+    line = "X-Greylist: " + header.replace("%s", str(seconds)).replace("%h", node) if header else None
+    return Verdict(action=PASS, reason="waited", delayed_seconds=seconds, header=line)
+
+
+@lru_cache(maxsize=VERDICTS_KEPT)
+def _deferral(reason: str, seconds: int, is_training: bool, text: str, recipient: bytes) -> Verdict:
+    if is_training:
+        return Verdict(action=PASS, reason=reason, seconds_left=seconds, training=True)
+    return Verdict(action=DEFER, reason=reason, seconds_left=seconds, text=to_reply(text, seconds, recipient))

@@ -217,8 +217,6 @@ class DnsChecks:
                 self._repeated = (set(), newer)
         self._decider.submit(repetition, on_verdict, end)
 
-    _review = review  # The name in api.pxi.
-
 
 def objection(facts: DnsFacts) -> str:
     """The reason to distrust a client, or empty."""

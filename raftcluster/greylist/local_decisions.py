@@ -119,6 +119,11 @@ class LocalDecisions:
         if not self._start(_Decide(request, on_decided)):
             on_decided(None)
 
+    @property
+    def may_have_records(self) -> bool:
+        """False if all records are certainly merged."""
+        return self._records.may_have_rows
+
     def may_have(self, key: bytes) -> bool:
         """True if the node may have a record of this triplet that is not merged yet."""
         return self._records.may_have(key)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
+from typing import Final
 
 from raftcluster.greylist.addresses import plain_sender, recipient_forms, service_of, simple_sender
 from raftcluster.greylist.client_names import must_wait_longer, pool_of
@@ -19,6 +20,9 @@ from raftcluster.machines.greylist.rules import (
     pack_triplet,
 )
 from raftcluster.machines.greylist.settings import SettingsRevision, Waits
+
+SPF_POOL: Final = b"spf:"
+"""Precedes a pool from SPF where it stands for the client."""
 
 
 class CheckRequest:
@@ -144,7 +148,7 @@ class CheckRequest:
         clients = [pool.encode() if pool and settings.pools else self.network]
         if mail.pool:
             if settings.pools:
-                clients.append(b"spf:" + mail.pool.encode("utf-8", "replace"))
+                clients.append(SPF_POOL + mail.pool.encode("utf-8", "replace"))
             if mail.spf_pass:
                 aliases += VOUCHED + self.key
         if settings.known_senders == "domain":

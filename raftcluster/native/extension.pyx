@@ -34,6 +34,9 @@ cdef extern from *:
     const int64_t SOURCES_CHECKSUM
     void prefetch "__builtin_prefetch"(const void*)
 
+cdef extern from "blake2b.h":
+    void blake2b_16(uint8_t* digest, const uint8_t* data, size_t size)
+
 CHECKSUM = SOURCES_CHECKSUM
 
 cdef struct Span:
@@ -104,12 +107,7 @@ cdef new_named_tuple(type kind, tuple fields):
 
 include "storage/bloom.pxi"
 include "storage/rows.pxi"
-include "raftcluster/machines/greylist/rules.pxi"
-include "raftcluster/greylist/addresses.pxi"
-include "raftcluster/greylist/lists/index.pxi"
-include "raftcluster/greylist/request.pxi"
-include "raftcluster/greylist/api.pxi"
-include "raftcluster/server/protocol.pxi"
+include "raftcluster/greylist/packing.pxi"
 include "raftcluster/server/policy/batch_io.pxi"
 include "raftcluster/server/policy/protocol.pxi"
 include "raftcluster/machines/greylist/batch.pxi"

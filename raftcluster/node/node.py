@@ -277,6 +277,7 @@ class Node:
                 gate,
                 lambda: host.outages.current,
                 host.is_tick_thread,
+                call_soon=host.call_soon,
             )
 
             # The auditor turns changes of the tables and of leadership into events.

@@ -114,8 +114,7 @@ class NodeConnection:
 
     def send(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> int:
         """Make a call; `on_answer` is called with the answer. Returns the call's number. Raises `FrameError`, `Unavailable`."""
-        if len(self._pending) >= limits.WORKER_PENDING:
-            raise Unavailable(f"{limits.WORKER_PENDING} calls are pending", subject=self.path, remedy="wait for some")
+        self.check_room(1)
         number = next(self._numbers)
         packed = packed_request(number, outgoing.call.name, outgoing.arguments, outgoing.id, self.frame_bytes)
         pending = _PendingCall(number, outgoing, packed, on_answer, self._clock())
@@ -142,6 +141,15 @@ class NodeConnection:
 
         self.send(outgoing, on_answer)
         return await future
+
+    def check_room(self, calls: int) -> None:
+        """Raises `Unavailable` if so many calls do not fit beside the pending ones, `Rejected` if they never would."""
+        if len(self._pending) + calls <= limits.WORKER_PENDING:
+            return
+        if calls > limits.WORKER_PENDING:
+            remedy = f"send at most {limits.WORKER_PENDING} at a time"
+            raise Rejected(f"{calls} checks are too many for a worker", subject="mails", remedy=remedy)
+        raise Unavailable(f"{len(self._pending)} calls are pending", subject=self.path, remedy="wait for some")
 
     def check_may_wait(self) -> None:
         """Raises `Rejected` on the connection's own thread, which would wait for itself."""

@@ -24,7 +24,6 @@ from typing import Any, Final, NamedTuple
 from raftcluster import codec, errors, limits
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError
-from raftcluster.native import in_c
 
 VERSION: Final = 2
 MINOR: Final = 1
@@ -130,13 +129,11 @@ def packed_answer(number: int, kind: int, value: Value, frame_bytes: int = limit
         return codec.pack([number, ERROR, describe(error)])
 
 
-@in_c
 def packed_result(number: int, value: bytes) -> bytes:
     """`packed_answer` for a VALUE that is packed already, since many checks have the same verdict."""
     return codec.pack((number, VALUE, None))[:-1] + value  # None is one byte.
 
 
-@in_c
 def request(message: Value) -> CallRequest:
     """A client's message. Raises `FrameError`."""
     if type(message) is list and len(message) == 4:
@@ -151,7 +148,6 @@ def request(message: Value) -> CallRequest:
     raise FrameError("a malformed message", subject="frame")
 
 
-@in_c
 def is_check(fields: Value) -> bool:
     """True for the types of client, sender, recipient, client_name, instance, authenticated, spf_pass, helo and deadline."""
     return type(fields) is list and tuple(map(type, fields)) in _CHECK_TYPES

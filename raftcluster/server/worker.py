@@ -17,9 +17,12 @@ for asyncio, whose names begin with `a`.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn
 
 from raftcluster import forks, limits
@@ -29,7 +32,8 @@ from raftcluster.apis.leases.api import Leases
 from raftcluster.arguments import check_deadline, invalid
 from raftcluster.codec import Value
 from raftcluster.errors import Forked, MissingPrivilege, NotRunning, RaftclusterError, Unavailable
-from raftcluster.greylist.api import check_types
+from raftcluster.greylist.answer_sheet import AnswerSheet, check_mail, check_types, to_mails
+from raftcluster.greylist.batches import OnAnswers, answer_one
 from raftcluster.greylist.decider import CANNOT_DECIDE
 from raftcluster.greylist.verdict import Verdict, undecided
 from raftcluster.host import Completion
@@ -281,6 +285,47 @@ class WorkerGreylist(RemoteGreylist):
                 callback(verdict, None)
 
         connection.send(self._outgoing(fields, deadline), on_answer)
+
+    def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
+        """`Greylist.check_many`. Each mail is one of the `limits.WORKER_PENDING` calls that can be pending."""
+        self._worker.connection().check_may_wait()
+        done = threading.Event()
+        sheet = self._submit_all(mails, done.set, deadline)
+        done.wait()
+        return sheet.verdicts()
+
+    async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
+        """`check_many` from asyncio."""
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+        def on_done() -> None:
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(done.set)
+
+        sheet = self._submit_all(mails, on_done, deadline)
+        await done.wait()
+        return sheet.verdicts()
+
+    def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
+        """`Greylist.submit_many`. `callback` is called on the connection's thread, or before this returns; it must not block."""
+        mails = to_mails(mails)
+        check_deadline(deadline)
+        self._worker.connection().check_room(len(mails))
+        for place, mail in enumerate(mails):
+            try:
+                check_types(mail)
+                arguments = mail._asdict()
+                del arguments["pool"]
+                self.submit(partial(answer_one, callback, place), **arguments, deadline=deadline)
+            except RaftclusterError as error:
+                callback((place,), (error,))
+
+    def _submit_all(self, mails: Iterable[Mail], on_done: Callable[[], None], deadline: float) -> AnswerSheet:
+        sheet = AnswerSheet(to_mails(mails), on_done)
+        for place, mail in enumerate(sheet.mails):
+            check_mail(mail, place)
+        self.submit_many(sheet.put, sheet.mails, deadline=deadline)
+        return sheet
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Raises `Rejected` for a malformed check, after which the node would close the connection of all calls."""

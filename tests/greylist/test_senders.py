@@ -73,7 +73,7 @@ def pool(number: int) -> tuple[str, str]:
 def command(mail: Mail) -> bytes:
     current = SettingsRevision(0, {})
     current.has_aliases = True
-    return CheckRequest("node-1", b"node-1\0\0", current, mail).command
+    return CheckRequest("node-1", b"node-1\0\0", current, mail).repeated(mail).command
 
 
 @MODES

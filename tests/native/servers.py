@@ -3,15 +3,14 @@
 import socket
 import sys
 from contextlib import ExitStack, suppress
+from random import Random
 
 from raftcluster import limits
 from raftcluster.errors import RaftclusterError
-from raftcluster.greylist import addresses
-from raftcluster.machines.greylist import rules
-from raftcluster.server import protocol as calls
 from raftcluster.server.policy import batch_io, protocol
 from tests.native.checks import damaged
-from tests.native.functions import chance, joined
+
+chance = Random()
 
 REQUEST = {
     "request": "smtpd_access_policy",
@@ -25,16 +24,10 @@ REQUEST = {
     "sasl_username": "",
     "policy_context": "",
 }
-WORDS = ["a", "F", "z", "beef", "mailer", "notification", "xyzzt", "1", "234", "56789"]
 
 
-def sender():
-    def part(signs):
-        words = (joined(WORDS, 5) + chance.choice(signs) for _ in range(chance.choice([0, 1, 1, 2, 5])))
-        return "".join(words) + joined(WORDS, 5)
-
-    address = (part([*"---..__+#=@ ", "-#-"]) + "@" + part("...-")).encode()
-    return damaged(address, chance) if chance.random() < 0.2 else address * chance.choice([1] * 20 + [0, 5])
+def joined(parts, most):
+    return b"".join(chance.choices(parts, k=chance.randrange(most)))
 
 
 def attributes():
@@ -76,28 +69,7 @@ def exchange(states):
         return sent, batch_io.receive_from_each([far for _, far in pairs])
 
 
-def number():
-    return 2 ** chance.choice([0, 7, 8, 16, 20, 32, 63]) + chance.randint(-2, 1)
-
-
-def spoiled(fields):
-    """Perhaps with a field replaced, added or removed."""
-    at = chance.randrange(len(fields))
-    odd = chance.choices([None, True, 0, 1, 1.0, "", b"", [], {}], k=chance.choice([0, 1, 1]))
-    fields[at : at + chance.choice([0, 1, 1])] = odd
-    return chance.choice([fields] * 20 + [tuple(fields), None])
-
-
-def packed_result(number):
-    return calls.packed_result(number, chance.randbytes(chance.randrange(9)))
-
-
 ARGUMENT = {
-    calls.request: lambda: spoiled([number(), "check", [], None]),
-    calls.is_check: lambda: spoiled(["192.0.2.7", "a@b", "c@d", None, "1.2", False, True, "", 2.0]),
-    packed_result: number,
-    rules.normal_sender: lambda: sender().decode("utf-8", "surrogateescape") if chance.random() < 0.95 else sender(),
-    addresses.service_of: sender,
     protocol.whole_request: request,
     protocol.to_mail: attributes,
     exchange: lambda: chance.choices(["open", "open", "full", "closed", "left"], k=chance.choice([0, 0, 0, 1, 3])),

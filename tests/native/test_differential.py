@@ -39,12 +39,6 @@ def test_version_says_which_one_runs(extension, state):
         assert state in command.stdout.read()
 
 
-def test_a_named_tuple_of_the_extension_has_the_hash_of_its_fields():
-    code = "from raftcluster.server.protocol import request; print(hash(request([1, 'a', 2, None])) == hash((1, 'a', 2, None)))"
-    with start("on", "-c", code) as command:
-        assert command.stdout.read() == "True\n"
-
-
 def test_an_outdated_build_is_not_used(tmp_path):
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
@@ -63,9 +57,3 @@ def test_checks_have_equal_commands_verdicts_and_tables():
     print(kinds)
     assert kinds["applied"] > 20_000 * SCALE and kinds["raised"] and kinds["row"]
     assert reasons >= {"new", "early", "waited", "known", "client", "sender", "correspondent", "allowed", "role"}
-
-
-def test_functions_have_equal_results_and_errors():
-    calls = Counter(line.split()[0] for line in common_lines("tests.native.functions", SEED, 5_000 * SCALE))
-    print(calls)
-    assert set(calls.values()) == {5_000 * SCALE}

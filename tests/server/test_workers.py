@@ -31,6 +31,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.greylist.verdict import Verdict
+from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.leases.machine import LeaseHeld
 from raftcluster.machines.quarantine.envelope import Envelope
 from raftcluster.machines.quarantine.machine import AlreadyDelivered, UnknownMessage
@@ -176,6 +177,27 @@ def test_hundreds_at_once_are_each_answered(worker: Worker, server: WorkerServer
 
     assert asyncio.run(work()) == ["new"] * 500
     assert server.stats()["checks"] == 500
+
+
+def test_a_list_of_mails_gets_its_verdicts_in_order(worker: Worker, server: WorkerServer) -> None:
+    mails = [Mail(**MAIL, instance="1"), Mail(**MAIL, authenticated=True), Mail(**MAIL, instance="1")]
+    verdicts = worker.greylist.check_many(mails, deadline=60)
+    assert [each.reason for each in verdicts] == ["new", "authenticated", "new"]
+    assert asyncio.run(worker.greylist.acheck_many(mails, deadline=60)) == verdicts
+    assert [each["deferred"] for each in worker.greylist.stats()["nodes"].values()] == [1]
+    assert worker.greylist.check_many([]) == []
+    bad = mails[0]._replace(client="no address")
+    with pytest.raises(Rejected, match=r"^mails\[3\]: client"):
+        worker.greylist.check_many([*mails, bad])
+    with pytest.raises(Rejected, match="too many"):
+        worker.greylist.check_many(mails[:1] * (limits.WORKER_PENDING + 1))
+    assert server.stats()["checks"] == 6
+    parts: SimpleQueue[tuple[int, Any]] = SimpleQueue()
+    worker.greylist.submit_many(
+        lambda places, answers: parts.put((places[0], answers[0])), [bad, mails[0]], deadline=60
+    )
+    answers = dict(parts.get(timeout=60) for _ in range(2))
+    assert isinstance(answers[0], Rejected) and answers[1] == verdicts[0]
 
 
 def test_submitted_checks_call_back_once(worker: Worker) -> None:

@@ -276,12 +276,16 @@ class GreylistLists:
 
         Only the first check after a change waits, for the tick thread. Raises `Rejected` for an invalid client address.
         """
-        if self.due:
-            self.refresh()
-        index = self._contents.lookup
+        index = self.index()
         if index.empty and not opted_in_only:
             return None
         return index.rule((client, name, sender, recipient), opted_in_only)
+
+    def index(self) -> ListIndex:
+        """The entries for checks. Only the first call after a change waits, for the tick thread."""
+        if self.speak and self.due:
+            self.refresh()
+        return self._contents.lookup
 
     @property
     def due(self) -> bool:

@@ -26,7 +26,7 @@ SILENT: Final = ""
 
 Row = tuple[Any, ...]
 """The fields of a `ListEntry`. The garbage collector stops visiting plain tuples, and would visit named ones in each full pass."""
-_BLOCK_SHIFT: Final = 12
+BLOCK_SHIFT: Final = 12
 
 
 class Ruling(NamedTuple):
@@ -104,9 +104,13 @@ class ListIndex:
         for each in (*files, KeyedEntries(alive)):
             keyed.update(each)
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
-        self._client = _Networks(keyed).find
+        networks = _Networks(keyed)
+        self.blocks = networks.blocks
+        """By `address >> BLOCK_SHIFT`: 0, or missing, if no entry is about any of these IPv4 clients."""
+        self._client = networks.find
         self._name = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME).find_name
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
+        self.has_senders = not self._senders.is_empty
         self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
         self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
         self._plain_clients: dict[str, str | None] = {}
@@ -142,6 +146,23 @@ class ListIndex:
                 return Ruling(LISTED, ListEntry(*row))
         return Ruling(ALLOWED, ListEntry(*first))
 
+    def has_client(self, client: str) -> bool:
+        """True if an entry is about a client. Raises `Rejected`."""
+        return self._client(client) is not None
+
+    def has_name(self, name: str | None) -> bool:
+        """True if an entry is about a client's name."""
+        return self._name(name) is not None
+
+    def has_sender(self, sender: bytes) -> bool:
+        """True if an entry is about a sender in normal form."""
+        return self._senders.find_address(sender) is not None
+
+    def has_recipient(self, recipient: bytes) -> bool:
+        """True if an entry is about a recipient in normal form, unless it only opts in."""
+        opted = self._opts.find_address(recipient)
+        return bool((opted and opted[0] == rules.OPT_OUT) or self._recipients.find_address(recipient))
+
     def most_specific(self, query: ListQuery) -> list[ListEntry]:
         """The entry that counts for each part of a mail."""
         rows = (
@@ -163,18 +184,19 @@ class _Networks:
         """IP version -> bits behind the prefix, fewest first, and the entries by prefix."""
         for (version, shift), table in sorted(keyed.networks.items()):
             self._tables.setdefault(version, []).append((shift, table))
-        self._blocks = bytearray(1 << 32 - _BLOCK_SHIFT if 4 in self._tables else 0)
-        """1 for each IPv4 /20 that an entry touches. It spares most clients a look-up for each prefix length."""
-        for shift, table in self._tables.get(4, ()):
-            ones = b"\1" * (1 << max(0, shift - _BLOCK_SHIFT))
+        blocks = bytearray(1 << 32 - BLOCK_SHIFT if 4 in self._tables or self._everybody else 0)
+        for shift, table in [(32, {0: self._everybody})] if self._everybody else self._tables.get(4, ()):
+            ones = b"\1" * (1 << max(0, shift - BLOCK_SHIFT))
             for prefix in table:
-                block = prefix << shift >> _BLOCK_SHIFT
-                self._blocks[block : block + len(ones)] = ones
+                block = prefix << shift >> BLOCK_SHIFT
+                blocks[block : block + len(ones)] = ones
+        self.blocks = bytes(blocks)
+        """1 for each IPv4 /20 that an entry touches. It spares most clients a look-up for each prefix length."""
 
     def find(self, client: str) -> Row | None:
         if self._tables:
             version, address = to_number(client)
-            if version == 4 and self._blocks and not self._blocks[address >> _BLOCK_SHIFT]:
+            if version == 4 and self.blocks and not self.blocks[address >> BLOCK_SHIFT]:
                 return self._everybody
             for shift, table in self._tables.get(version, ()):
                 if address >> shift in table:
@@ -192,17 +214,17 @@ class _Texts:
         # No expression is more specific than another one, so those that greylist go first.
         order = sorted(rows, key=lambda pattern: (rows[pattern][0] in (rules.ALLOW, rules.OPT_OUT), pattern))
         self._set = ExpressionSet(order) if order else None
-        self._is_empty = not (self._literals or self._domains or rows)
+        self.is_empty = not (self._literals or self._domains or rows)
 
     def find_name(self, name: str | None) -> Row | None:
-        if self._is_empty:
+        if self.is_empty:
             return None
         name = name.lower().rstrip(".") if name and name.isascii() else to_ascii(rules.normal_name(name))
         name = name or rules.NO_NAME
         return self._literals.get(name) or self._find_wider(name, name.partition(".")[2])
 
     def find_address(self, address: bytes) -> Row | None:
-        if self._is_empty:
+        if self.is_empty:
             return None
         text = to_ascii(address.decode("utf-8", "replace"))
         for pattern in covering_addresses(text) if self._literals else ():

@@ -12,7 +12,7 @@ Both are big endian and packed by hand, because every node reads and writes them
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.machines.greylist.record import NODE_BYTES
@@ -33,6 +33,8 @@ REPEATED: Final = 32
 ACCESS_LINE: Final = 64
 """With `ALIASED`: the wait is that of `access_line_delay`."""
 HEAD: Final = Struct(f">Q{KEY_BYTES}s{NODE_BYTES}sB")
+KEY_AT: Final = slice(8, 8 + KEY_BYTES)
+FLAGS_AT: Final = HEAD.size - 1
 RESULT: Final = Struct(">B?QQQ")
 CHECK_BYTES: Final = HEAD.size + 2 * limits.ADDRESS_BYTES + 64  # no check is longer
 
@@ -45,15 +47,20 @@ KNOWN_SENDER: Final = 3
 ANSWER: Final = 4
 """Passed because the recipient has written to the sender."""
 
+_MISSING: Final[Any] = None  # A check rejects it. A required field cannot follow an optional one.
+
 
 class Mail(NamedTuple):
-    """The facts about one recipient of one message: see `Greylist.check`."""
+    """One recipient of one message: `Mail(client=..., sender=..., recipient=...)`. These three are required.
+
+    The fields are the arguments of `Greylist.check`; `pool` is the node's own.
+    """
 
     client: str
-    client_name: str | None
-    sender: str | bytes
-    recipient: str | bytes
-    instance: str | None
+    client_name: str | None = None
+    sender: str | bytes = _MISSING
+    recipient: str | bytes = _MISSING
+    instance: str | None = None
     authenticated: bool = False
     spf_pass: bool = False
     helo: str = ""

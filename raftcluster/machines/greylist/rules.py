@@ -33,7 +33,6 @@ from typing import Final, Literal, NamedTuple
 from raftcluster.errors import Rejected
 from raftcluster.limits import ADDRESS_BYTES
 from raftcluster.machines.greylist.settings import Settings, Waits
-from raftcluster.native import in_c
 
 PASS: Final = "pass"
 DEFER: Final = "defer"
@@ -115,7 +114,6 @@ def network_in(packed: bytes) -> bytes:
     return packed[2 : 2 + int.from_bytes(packed[:2], "big")]
 
 
-@in_c
 def key_of(packed: bytes) -> bytes:
     """The key of a packed triplet. A hash, because triplets may be longer than a key of the store."""
     hashed = _HASH.copy()
@@ -124,7 +122,6 @@ def key_of(packed: bytes) -> bytes:
 
 
 @lru_cache(maxsize=_CLIENTS_KEPT)
-@in_c
 def network_of(client: str, prefix4: int, prefix6: int) -> bytes:
     """The network of a client's address, as `192.0.2.0/24`. An IPv4 address mapped into IPv6 is IPv4; a zone is dropped.
 
@@ -141,7 +138,6 @@ def network_of(client: str, prefix4: int, prefix6: int) -> bytes:
     return b"%s/%d" % (str(IPv6Address(int(address) >> (128 - prefix6) << (128 - prefix6))).encode(), prefix6)
 
 
-@in_c
 def normal_sender(sender: str | bytes) -> bytes:
     """The normal form of an envelope sender; empty for the null sender."""
     address = _folded(sender)

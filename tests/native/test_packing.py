@@ -1,0 +1,135 @@
+"""`CheckPacker` of the extension beside its Python version, for seeded mail. SEED and SCALE choose other and longer runs."""
+
+import os
+from random import Random
+
+import pytest
+
+from raftcluster import native
+from raftcluster.greylist.lists.index import ListIndex
+from raftcluster.greylist.packing import CheckPacker, Format, Screen
+from raftcluster.machines.greylist.check import Mail
+from raftcluster.machines.greylist.lists.rules import ListEntry
+from raftcluster.machines.greylist.settings import SettingsRevision
+from tests.support.helpers import SEED
+
+ROUNDS = 60 * int(os.environ.get("SCALE", "1"))
+WORDS = ["a", "F", "z", "beef", "mailer", "notification", "xyzzt", "1", "234", "56789"]
+USUAL = {
+    "client_name": [
+        None,
+        "",
+        "unknown",
+        "mx1.example.com",
+        "Out2.Example.com.",
+        "dsl-1-2.example.net",
+        "h7-9.example.net",
+    ],
+    "recipient": ["box@example.org", "Eve+shop@example.org.", "b@bücher.example", b"prvs=1234abcdef=b@xn--a.example"],
+    "instance": [None, "", "1a2b.3c.0"],
+}
+SENDERS = [
+    *("", "<>", "anna@example.com", "root", "@", "+a@b", "a@b@c.", "a+b@c=d", "a+b=c@d=e@f", "a@xn--bcher-kva.example"),
+    *("prvs=0123456789=anna@example.com", "PRVS=anna=0812cafe34@example.com", "SRS0+h=t=d.example=u@f.example"),
+    *("srs1+h=f==h=t=d=u@g", "b-0100018f-2a7b-3c4d-1a2b-3c4d1a2b3c4d@a1b2c3d4e5.mail.example.com", "a=b.example__x1@c"),
+    *("a\n@b", "\udcff@b", "\ud800", "𝕒" * 255, "\1" * 255, "a@" + "\ufdfa\ufdfa\ufdfa." * 62, "a" * 253 + "@b"),
+]
+ODD = {
+    "client": [
+        "",
+        "192.0.2.07",
+        "1.2.3",
+        "1.2.3.256",
+        "1.2.3.4.5",
+        "1.2.3.4\0",
+        "٣.2.3.4",
+        "::" * 200,
+        None,
+        b"1.2.3.4",
+    ],
+    "client_name": ["mail-a.google.com", "ü.example", "x" * 300, 5, [], b"mx.example.com"],
+    "sender": ["a" * 7_000, None, 1, bytearray(b"a@b")],
+    "recipient": [
+        "",
+        "postmaster@example.org",
+        "𝕒" * 255,
+        "\1" * 255,
+        "a@" + "\ufdfa\ufdfa\ufdfa." * 62,
+        "b" * 256,
+        1,
+        [],
+    ],
+    "instance": ["\ud800", "i" * 300, 7],
+    "authenticated": [True, 0],
+    "spf_pass": [True, None],
+    "pool": ["example.com"],
+}
+SETTINGS = {
+    "network4": [1, 16, 32],
+    "network6": [48, 128],
+    "auto_allow": [0],
+    "pools": [False],
+    "known_senders": ["domain", "none"],
+    "correspondents": [False],
+    "privacy": [True],
+}
+LISTED = [
+    ("allow", "client", "192.0.7.0/24"),
+    ("greylist", "client", "100.0.0.0/8"),
+    ("allow", "client", "2001:db8::/112"),
+    ("allow", "client", "*"),
+    ("allow", "client-name", "example.com"),
+    ("greylist", "client-name", "unknown"),
+    ("allow", "client-name", r"/^dsl.*\.net$/"),
+    ("allow", "sender", "anna@example.com"),
+    ("greylist", "sender", "<>"),
+    ("allow", "recipient", "eve@example.org"),
+    ("opt-out", "recipient", "box@example.org"),
+    ("opt-in", "recipient-domain", "example.org"),
+]
+
+
+def draw_sender(chance: Random) -> str | bytes:
+    def part(signs: list[str]) -> str:
+        ends = [*chance.choices(signs, k=chance.choice([0, 1, 1, 2, 5])), ""]
+        return "".join("".join(chance.choices(WORDS, k=chance.randrange(5))) + end for end in ends)
+
+    if chance.random() < 0.2:
+        return chance.choice(SENDERS)
+    sender = f"{part([*'---..__++#=@ ', '-#-'])}@{part([*'...-'])}"[:255]
+    return sender.encode() if chance.random() < 0.1 else sender
+
+
+def draw_mail(chance: Random) -> Mail:
+    four = ".".join([chance.choice(["192.0", "100.10", "0.255"]), *chance.choices(["0", "7", "9", "19", "255"], k=2)])
+    client = chance.choice([four] * 5 + [f"::ffff:{four}", f"2001:DB8::{chance.randrange(2)}:7"])
+    return Mail(client, sender=draw_sender(chance), **{name: chance.choice(each) for name, each in USUAL.items()})
+
+
+def draw_screen(chance: Random) -> Screen:
+    changes = {name: chance.choice(values) for name, values in SETTINGS.items() if chance.random() < 0.25}
+    current = SettingsRevision(chance.getrandbits(40), changes)
+    current.has_aliases = chance.random() < 0.9
+    entries = [ListEntry(*each, "", "", "", 0, None) for each in LISTED if chance.random() < 0.08]
+    return Screen(current, ListIndex(entries, 0))
+
+
+@pytest.mark.skipif(native.EXTENSION is None, reason="there is only the Python version")
+def test_commands_and_ids_are_equal_and_only_odd_mail_is_left_to_python() -> None:
+    print("seed", SEED)
+    chance, packed = Random(SEED), 0
+    for _ in range(ROUNDS):
+        arguments = ("node-1", b"node-1\0\0", draw_screen(chance), Format(kept=chance.choice([3, 1_000])))
+        usual = [draw_mail(chance) for _ in range(250)]
+        odd = [draw_mail(chance)._replace(**{name: each}) for name, values in ODD.items() for each in values]
+        mails = [*usual, *odd, None, tuple(usual[0])]
+        pools = chance.choices([None, "", "example.com"], k=len(mails))
+        allow = chance.choice([None, lambda network: b"7" in network])
+        ours, expected = (
+            zip(*packer(*arguments).pack(mails, pools, allow), strict=True)
+            for packer in (CheckPacker, native.PLAIN["CheckPacker"])
+        )
+        for at, (mail, one, other) in enumerate(zip(mails, ours, expected, strict=True)):
+            assert one == other or (at >= len(usual) and one == (None, None)), (mail, pools[at])
+            packed += one[0] is not None
+    assert packed > 100 * ROUNDS
