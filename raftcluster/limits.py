@@ -122,7 +122,7 @@ EVENT_LOGS: Final = 4  # former files that are kept
 
 # --- mail log: a line for each decision, on this node only
 MAILLOG_QUEUE: Final = 32_768  # decisions that wait for the writer, seconds at full load; more are dropped and counted
-MAILLOG_GROUP: Final = 64  # lines per write, which blocks the interpreter's other threads for 0.2 ms
+MAILLOG_GROUP: Final = 256  # lines per write, which blocks the interpreter's other threads for 0.3 ms
 MAILLOG_EXPORT_GROUP: Final = 32  # entries that are exported together, in 0.6 ms
 MAILLOG_TEXT: Final = 1_000  # characters kept of a value
 MAILLOG_LINE_BYTES: Final = 128 * KIB  # of eight such values, each character escaped

@@ -73,7 +73,7 @@ INTERNAL = {
     "Notifications": "close",
     "Quarantine": "close",
     "Envelope": "values of",
-    "node.maillog": "decided page troubles durable close",
+    "node.maillog": "decided decided_many page troubles durable close",
 }
 """Name -> its members that only the library uses."""
 CONSTRUCTED = "objects.Replicated objects.Table testing.Cluster Migration Service Worker WorkerServer Envelope SmtpDelivery RaftclusterError"

@@ -9,8 +9,8 @@ import math
 import threading
 import time
 import zlib
-from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import TypedDict
 
@@ -20,7 +20,6 @@ from raftcluster.greylist.addresses import plain_address
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, normal_recipient, normal_sender
-from raftcluster.native import FieldsInC, in_c
 from raftcluster.records.maillog.entry import cut
 from raftcluster.status import Deferral, Rates, WaitingRow
 
@@ -38,32 +37,38 @@ class LatestChecks(TypedDict):
     """The age beyond which passes are forgotten."""
 
 
-class Activity(FieldsInC["Activity"]):
-    """Thread: any. `add` is part of every check, so all that can wait is left to the readers."""
+class Activity:
+    """Thread: any. Every check is added, so all that can wait is left to the readers."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._counts: Counter[tuple[str, str, bool]] = Counter()
+        self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
         self._seconds: deque[list[int]] = deque(maxlen=limits.ACTIVITY_SECONDS + 1)
         """[second, checks, deferrals] for the seconds with a check."""
         self._deferrals: deque[tuple[float, Mail, Verdict]] = deque(maxlen=limits.ACTIVITY_DEFERRALS)
         self._passes: deque[tuple[float, Mail]] = deque(maxlen=limits.ACTIVITY_PASSES)
 
-    @in_c
     def add(self, mail: Mail, verdict: Verdict) -> None:
         """Count a check."""
+        self.add_many((mail,), (verdict,))
+
+    def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
+        """Count the checks of a batch."""
+        counts, deferrals, passes, deferred = self._counts, self._deferrals, self._passes, 0
         with self._lock:
             now = self._clock()
-            self._counts[verdict.action, verdict.reason, verdict.degraded] += 1
+            for mail, verdict in zip(mails, verdicts, strict=True):
+                counts[verdict.action, verdict.reason, verdict.degraded] += 1
+                if verdict.action == DEFER:
+                    deferred += 1
+                    deferrals.append((now, mail, verdict))
+                else:
+                    passes.append((now, mail))
             if not self._seconds or self._seconds[-1][0] != int(now):
                 self._seconds.append([int(now), 0, 0])
-            self._seconds[-1][1] += 1
-            if verdict.action == DEFER:
-                self._seconds[-1][2] += 1
-                self._deferrals.append((now, mail, verdict))
-            else:
-                self._passes.append((now, mail))
+            self._seconds[-1][1] += len(mails)
+            self._seconds[-1][2] += deferred
 
     def counts(self) -> dict[tuple[str, str, bool], int]:
         """(action, reason, degraded) -> checks since the start."""

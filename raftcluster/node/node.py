@@ -277,6 +277,7 @@ class Node:
                 gate,
                 lambda: host.outages.current,
                 host.is_tick_thread,
+                on_decided_many=self._on_decided_many,
                 call_soon=host.call_soon,
             )
 
@@ -859,6 +860,10 @@ class Node:
     def _on_decided(self, mail: Mail, verdict: Verdict, source: str) -> None:
         self.activity.add(mail, verdict)
         self.maillog.decided(mail, verdict, source)
+
+    def _on_decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
+        self.activity.add_many(mails, verdicts)
+        self.maillog.decided_many(mails, verdicts, source)
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
         """Carry out migrations before the next entry, then call the listeners. An error stops the node. Tick thread."""

@@ -15,7 +15,7 @@ from raftcluster.errors import Rejected
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.records.maillog import files
-from raftcluster.records.maillog.entry import Decision, MailLogEntry, cut, parse, sequence_of
+from raftcluster.records.maillog.entry import MailLogEntry, cut, parse, sequence_of, to_lines
 from raftcluster.records.maillog.files import Appender
 from raftcluster.records.maillog.settings import MailLogSettings
 
@@ -52,8 +52,8 @@ def fill(appender: Appender, count: int) -> None:
     ],
 )
 def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action: str) -> None:
-    decided = Decision(1_790_000_000.5, "policy", MAIL, verdict)
-    made = parse(decided.line(17))
+    decided = (1_790_000_000.5, "policy", MAIL, verdict)
+    made = parse(to_lines([decided], 17))
     assert made is not None and made.sequence == 17
     assert made[:7] == (
         1_790_000_000.5,
@@ -71,8 +71,8 @@ def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action:
 @pytest.mark.parametrize("text", ["", 'a\nb"\\', "\ud800", "x" * 3_000, b"\xff\n", None])
 def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
     mail = Mail("192.0.2.7", text, text or "", text or b"r", text, False, False, text or "")
-    decided = Decision(1.5, "policy", mail, Verdict(action="pass", reason="known"))
-    assert parse(decided.line(17)) == MailLogEntry(
+    decided = (1.5, "policy", mail, Verdict(action="pass", reason="known"))
+    assert parse(to_lines([decided], 17)) == MailLogEntry(
         1.5,
         "Verified",
         "192.0.2.7",
@@ -85,7 +85,7 @@ def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
         instance=cut(text),
         sequence=17,
     )
-    assert decided.line(17).count(b"\n") == 1
+    assert to_lines([decided], 17).count(b"\n") == 1
 
 
 def test_a_line_is_json_and_comes_back_as_it_was() -> None:

@@ -374,6 +374,13 @@ def test_only_durable_entries_are_exported_while_the_log_is_disabled(
     assert world.log.durable() == 1
 
 
+def test_a_batch_is_queued_as_far_as_there_is_room(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MAILLOG_QUEUE", 3)
+    disk.writer.put(*[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT) for number in range(5)])
+    assert disk.writer.flush() and disk.writer.dropped == 2
+    assert [(each.time, each.helo) for each in disk.entries() if each.helo] == [(1.5, "0"), (1.5, "1"), (2.5, "2")]
+
+
 class Shared(deque[Any]):
     """A queue that another thread changes between any two steps of an iterator."""
 

@@ -9,6 +9,7 @@ import socket
 import stat
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -438,6 +439,57 @@ def test_an_unexpected_error_ends_only_its_connection(host: LocalHost, serve: Se
         client.sendall(request(sender=""))
         assert client.recv(100) == b""
         assert other.ask().startswith("DEFER_IF_PERMIT")
+
+
+def in_one_turn(server: PolicyServer, clients: list[PolicyClient], requests: list[bytes]) -> None:
+    """Send the requests while the server's thread stands still."""
+    eventually(lambda: server.stats()["connections"] == len(clients))
+    stands, goes_on, wait = threading.Event(), threading.Event(), server._poller.wait
+
+    def held(seconds: float) -> Any:
+        stands.set()
+        assert goes_on.wait(60)
+        return wait(seconds)
+
+    server._poller.wait = held
+    server._poller.wake()
+    assert stands.wait(60)
+    for client, data in zip(clients, requests, strict=True):
+        client.send(data)
+    goes_on.set()
+
+
+def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_come(
+    host: LocalHost, serve: Serve, tmp_path: Path
+) -> None:
+    logged, batches = [], []
+    server = serve(host, f"unix:{tmp_path}/s", deadline=30, decided=lambda mail, *_: logged.append(mail.sender))
+    server._greylist.submit_many = lambda callback, mails, **_: batches.append((callback, mails))
+    with ExitStack() as stack:
+        clients = {name: stack.enter_context(PolicyClient(server.address)) for name in "abcd"}
+        requests = [request(sender="a"), request(sender="b").replace(b"\n", b"\r\n"), request(sender="c")]
+        in_one_turn(server, list(clients.values()), [*requests, request(protocol_state="DATA")])
+        assert clients["d"].answer() == "DUNNO"
+        [(callback, mails)] = batches
+        place = {mail.sender: at for at, mail in enumerate(mails)}
+        callback([place["c"], place["a"]], [Verdict("defer", "new", text="for c"), Rejected("invalid")])
+        assert (clients["c"].answer(), clients["a"].answer()) == ("DEFER_IF_PERMIT 4.2.0 for c", "DUNNO")
+        server._deadline = 0.01
+        assert clients["b"].answer() == "DUNNO"
+    assert logged == ["c", "a", "b"]
+    assert (server.stats()["requests"], server.stats()["overdue"], sum(server.durations)) == (4, 1, 3)
+
+
+def test_a_mail_that_fails_its_batch_ends_only_its_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+    server = serve(host, f"unix:{tmp_path}/s")
+    submit = server._greylist.submit_many
+    server._greylist.submit_many = lambda callback, mails, **rest: submit(
+        callback, [mail for mail in mails if 1 / len(mail.sender)], **rest
+    )
+    with PolicyClient(server.address) as failing, PolicyClient(server.address) as other:
+        in_one_turn(server, [failing, other], [request(sender=""), request()])
+        assert other.answer().startswith("DEFER_IF_PERMIT 4.2.0")
+        assert (server.stats()["connections"], server.stats()["requests"]) == (1, 1)
 
 
 def test_a_client_is_accepted_after_a_lack_of_descriptors(host: LocalHost, serve: Serve, tmp_path: Path) -> None:

@@ -10,7 +10,8 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from raftcluster.errors import Forked, Rejected
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.records.maillog import files
-from raftcluster.records.maillog.entry import LOG, Decision, MailLogEntry, cut
+from raftcluster.records.maillog.entry import LOG, MailLogEntry, cut
 from raftcluster.records.maillog.exporter import Exporter
 from raftcluster.records.maillog.files import LogPage
 from raftcluster.records.maillog.formats import Device
@@ -32,7 +33,7 @@ log = logging.getLogger("raftcluster.maillog")
 
 
 class MailLog:
-    """Thread: any; `decided` and `write` never wait."""
+    """Thread: any; `decided`, `decided_many` and `write` never wait."""
 
     def __init__(self, folder: Path, local: LocalConfig, facts: Mapping[str, Any]) -> None:
         """`local` holds the settings; `facts` is the content of node.json."""
@@ -54,7 +55,12 @@ class MailLog:
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None:
         """Log the greylist's verdict; `source` names the caller."""
         if (writer := self._writer) is not None:
-            writer.put(Decision(time.time(), source, asked, verdict))
+            writer.put((time.time(), source, asked, verdict))
+
+    def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
+        """`decided` for a batch."""
+        if (writer := self._writer) is not None:
+            writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts))
 
     def write(
         self,

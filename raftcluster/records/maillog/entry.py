@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple, cast
 
 from raftcluster import limits
 from raftcluster.greylist.verdict import Verdict
@@ -91,38 +92,8 @@ class MailLogEntry(NamedTuple):
         return f'{{"sequence":{sequence}{"".join(pairs)}}}\n'.encode("ascii")
 
 
-class Decision(NamedTuple):
-    """A verdict of the greylist, from which the writer makes an entry: there are thousands a second."""
-
-    time: float
-    source: str
-    mail: Mail
-    verdict: Verdict
-
-    def line(self, sequence: int) -> bytes:
-        """The line of the entry, in half the time that `MailLogEntry.line` takes."""
-        mail, verdict = self.mail, self.verdict
-        text = (
-            f'{{"sequence":{sequence},"time":{self.time!r},"action":"{action_of(verdict)}","client":{_cut(mail.client)},'
-            f'"recipient":{_cut(mail.recipient)},"reason":{_cut(verdict.reason)},"category":"{GREYLISTING}",'
-            f'"source":{_cut(self.source)}'
-        )
-        if mail.sender:
-            text += f',"sender":{_cut(mail.sender)}'
-        if mail.helo:
-            text += f',"helo":{_cut(mail.helo)}'
-        if mail.client_name:
-            text += f',"client_name":{_cut(mail.client_name)}'
-        if mail.instance:
-            text += f',"instance":{_cut(mail.instance)}'
-        if verdict.seconds_left:
-            text += f',"seconds_left":{verdict.seconds_left}'
-        if verdict.delayed_seconds:
-            text += f',"delayed_seconds":{verdict.delayed_seconds}'
-        if verdict.degraded:
-            text += ',"degraded":true'
-        return (text + "}\n").encode("ascii")
-
+Decision = tuple[float, str, Mail, Verdict]
+"""The time, the source, the mail and its verdict, from which the writer makes an entry: there are thousands a second."""
 
 _NAMES: Final = tuple(f',"{name}":' for name in MailLogEntry._fields)
 _quoted: Final = json.encoder.encode_basestring_ascii
@@ -134,6 +105,43 @@ _TYPES: Final = {name: type(value) for name, value in MailLogEntry._field_defaul
     "time": float,
     "action": str,
 }
+
+
+def to_lines(entries: Iterable[MailLogEntry | Decision], first: int) -> bytes:
+    """The lines in the file, with numbers from `first` on."""
+    lines, last_time, stamp = [], None, ""
+    for sequence, entry in enumerate(entries, first):
+        if type(entry) is not tuple:
+            lines.append(cast(MailLogEntry, entry).line(sequence).decode("ascii"))
+            continue
+        time, source, mail, verdict = cast(Decision, entry)
+        if time is not last_time:  # A batch has one time, whose digits cost as much as the rest of a line.
+            last_time, stamp = time, repr(time)
+        try:
+            line = _decision_line(sequence, stamp, source, mail, verdict, _quoted)
+        except TypeError:  # A value is not text.
+            line = ""
+        if not 0 < len(line) <= limits.MAILLOG_TEXT:
+            line = _decision_line(sequence, stamp, source, mail, verdict, _cut)
+        lines.append(line)
+    return "".join(lines).encode("ascii")
+
+
+def _decision_line(
+    sequence: int, time: str, source: str, mail: Mail, verdict: Verdict, quote: Callable[[Any], str]
+) -> str:
+    sender = f',"sender":{quote(mail.sender)}' if mail.sender else ""
+    helo = f',"helo":{quote(mail.helo)}' if mail.helo else ""
+    name = f',"client_name":{quote(mail.client_name)}' if mail.client_name else ""
+    instance = f',"instance":{quote(mail.instance)}' if mail.instance else ""
+    left = f',"seconds_left":{verdict.seconds_left}' if verdict.seconds_left else ""
+    delayed = f',"delayed_seconds":{verdict.delayed_seconds}' if verdict.delayed_seconds else ""
+    degraded = ',"degraded":true' if verdict.degraded else ""
+    return (
+        f'{{"sequence":{sequence},"time":{time},"action":"{action_of(verdict)}","client":{quote(mail.client)},'
+        f'"recipient":{quote(mail.recipient)},"reason":{quote(verdict.reason)},"category":"{GREYLISTING}",'
+        f'"source":{quote(source)}{sender}{helo}{name}{instance}{left}{delayed}{degraded}}}\n'
+    )
 
 
 def action_of(verdict: Verdict) -> str:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftcluster import limits
-from raftcluster.records.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of
+from raftcluster.records.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of, to_lines
 from raftcluster.records.maillog.settings import MailLogSettings
 from raftcluster.storage.directory import sync_directory
 
@@ -137,7 +137,7 @@ class Appender:
         ):
             self._rotate()
         assert self._descriptor is not None
-        data = b"".join([each.line(number) for number, each in enumerate(entries, self.last + missing + 1)])
+        data = to_lines(entries, self.last + missing + 1)
         try:
             written = 0
             while written < len(data):

@@ -88,12 +88,14 @@ class MailLogWriter:
             return trouble
         return f"{self.unsure} entries may be lost: the disk has failed, {self._sync_error}"
 
-    def put(self, entry: MailLogEntry | Decision) -> None:
-        """Queue an entry."""
-        if len(self._queue) >= limits.MAILLOG_QUEUE or self._thread_error or self._ending.is_set():
-            self._drop(1)
+    def put(self, *entries: MailLogEntry | Decision) -> None:
+        """Queue entries."""
+        room = 0 if self._thread_error or self._ending.is_set() else max(0, limits.MAILLOG_QUEUE - len(self._queue))
+        if room < len(entries):
+            self._drop(len(entries) - room)
+        if not room:
             return
-        self._queue.append(entry)
+        self._queue.extend(entries[:room])
         if not self._woken:
             self._woken = True
             self._wake_thread()

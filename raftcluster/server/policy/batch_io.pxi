@@ -1,4 +1,4 @@
-# Counterparts of batch_io.py.
+# The components of batch_io.py.
 
 cimport libc.errno
 cimport libc.string
@@ -13,16 +13,13 @@ cdef struct Transfer:
     uint8_t* data
     Py_ssize_t size
 
-cdef Original RECEIVE_FROM_EACH = Original("receive_from_each")
-Original("send_to_each")
-
 
 cdef transfer_error(Transfer* transfer):
     return OSError(transfer.error, libc.string.strerror(transfer.error).decode("utf-8", "replace"))
 
 
-def receive_from_each(list sockets not None):
-    cdef Py_ssize_t at, count = len(sockets), most = RECEIVE_FROM_EACH.scope["READ_BYTES"]
+def receive_from_each(list sockets not None, unsigned short most):
+    cdef Py_ssize_t at, count = len(sockets)
     cdef bytes memory = new_bytes(NULL, count * (sizeof(Transfer) + most))
     cdef Transfer* batch = <Transfer*>data_of(memory)
     for at in range(count):
@@ -34,13 +31,14 @@ def receive_from_each(list sockets not None):
     return [transfer_error(batch + at) if batch[at].size < 0 else new_bytes(batch[at].data, batch[at].size) for at in range(count)]
 
 
-def send_to_each(list messages not None):
-    cdef Py_ssize_t at, count = len(messages)
+def send_to_each(list sockets not None, list messages not None):
+    cdef tuple held = tuple(messages)  # Other threads run during the calls.
+    cdef Py_ssize_t at, count = len(sockets)
     cdef bytes data, memory = new_bytes(NULL, count * sizeof(Transfer))
     cdef Transfer* batch = <Transfer*>data_of(memory)
     for at in range(count):
-        each, data = messages[at]
-        batch[at].descriptor, batch[at].size, batch[at].data = each.fileno(), len(data), data_of(data)
+        data = held[at]
+        batch[at].descriptor, batch[at].size, batch[at].data = sockets[at].fileno(), len(data), data_of(data)
     with nogil:
         for at in range(count):
             batch[at].size = send_bytes(batch[at].descriptor, batch[at].data, batch[at].size, WITHOUT_SIGPIPE)

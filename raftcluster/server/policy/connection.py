@@ -10,10 +10,10 @@ from collections.abc import Callable
 from select import EPOLLIN, EPOLLOUT
 
 from raftcluster.limits import POLICY_UNSENT_BYTES
-from raftcluster.server.policy.protocol import Attributes, Parser, response, whole_request
+from raftcluster.server.policy.protocol import Parser, Request, response, to_mail
 from raftcluster.transport.sockets import Socket
 
-OnRequest = Callable[["PolicyConnection", Attributes], str | None]
+OnRequest = Callable[["PolicyConnection", Request], str | None]
 """Returns the action, or None if `answer` is called later."""
 
 
@@ -33,8 +33,15 @@ class PolicyConnection:
         self._since = now
         """The time at which the connection became idle or the current request began."""
 
-    def data_received(self, data: bytes, now: float) -> None:
-        """Take up the requests in `data`, which is empty at the end of the stream."""
+    def begin_check(self, now: float) -> bool:
+        """Take up a mail that has arrived in one piece, unless anything else is under way. The `events` stay the same."""
+        if self.is_checking or self.unsent or self._parser is not None:
+            return False
+        self.is_checking, self._since = True, now
+        return True
+
+    def data_received(self, data: bytes, now: float, request: Request | None = None) -> None:
+        """Take up the requests in `data`, which is empty at the end of the stream. `request` is all of it, if that is known."""
         if not data:
             self.has_eof = True
             return
@@ -42,8 +49,8 @@ class PolicyConnection:
             self._is_paused = True
         elif self._parser is None:
             self._since = now
-            if (attributes := whole_request(data)) is not None:
-                self._begin(attributes, now)
+            if request is not None:
+                self._begin(request, now)
                 return
         self._parser = self._parser or Parser()
         self._parser.feed(data)
@@ -54,11 +61,13 @@ class PolicyConnection:
         self.unsent += response(action)
         self.is_checking, self._since = False, now
 
-    def data_sent(self, count: int, now: float) -> None:
-        """Drop so many bytes of `unsent`, and take up the requests that have waited."""
+    def data_sent(self, count: int, now: float) -> bool:
+        """Drop so many bytes of `unsent`, and take up the requests that have waited. True if it now only waits for a request."""
         self.unsent = self.unsent[count:]
         if self._parser is not None:
             self._proceed(self._parser, now)
+            return False
+        return not (self.unsent or self.has_eof)
 
     def events(self) -> int:
         """The events of epoll that the connection waits for. Without any, and without a check, it has ended."""
@@ -78,9 +87,9 @@ class PolicyConnection:
             if (attributes := parser.next()) is None:
                 self._parser, self._is_paused = parser if parser.is_unfinished else None, False
                 return
-            self._begin(attributes, now)
+            self._begin(to_mail(attributes) or attributes, now)
 
-    def _begin(self, attributes: Attributes, now: float) -> None:
+    def _begin(self, request: Request, now: float) -> None:
         self.is_checking = True
-        if (action := self._on_request(self, attributes)) is not None:
+        if (action := self._on_request(self, request)) is not None:
             self.answer(action, now)

@@ -6,19 +6,28 @@ and their answers are written together. asyncio would take them one by one, at s
 
 from __future__ import annotations
 
+import io
 import logging
+import os
 import select
 import socket
+import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
 from raftcluster import forks
 from raftcluster.errors import FrameError
+from raftcluster.machines.greylist.check import Mail
 from raftcluster.server.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.server.policy.connection import OnRequest, PolicyConnection
+from raftcluster.server.policy.protocol import GRAMMAR, parse_requests
 
 log = logging.getLogger("raftcluster.policy")
+READ_BYTES: Final = 2_048
+"""A request of Postfix has about 700."""
+_ONE: Final = struct.pack("Q", 1)
 
 
 class PolicyPoller:
@@ -36,15 +45,15 @@ class PolicyPoller:
         self._listeners = {each.fileno(): each for each in listeners}
         self._by_descriptor: dict[int, PolicyConnection] = {}
         self._epoll = select.epoll()
-        self._woken, self._waker = socket.socketpair()
-        self._waker.setblocking(False)
-        for each in (self._woken, *listeners):
+        self._waker = io.FileIO(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK), "w")
+        self._epoll.register(self._waker, select.EPOLLIN | select.EPOLLET)  # Each write is an edge: it is never read.
+        for each in listeners:
             self._epoll.register(each, select.EPOLLIN)
 
     def wake(self) -> None:
         """End the current or the next `wait`."""
-        with suppress(OSError):  # It is closed, or will wake anyway.
-            self._waker.send(b"\0", socket.MSG_NOSIGNAL)
+        with suppress(OSError, ValueError):  # It is closed.
+            self._waker.write(_ONE)
 
     def wait(self, seconds: float) -> list[PolicyConnection]:
         """The connections that can be read. Accepts new ones."""
@@ -57,17 +66,18 @@ class PolicyPoller:
                     self.unflushed.add(connection)
             elif descriptor in self._listeners:
                 self._accept(self._listeners[descriptor])
-            else:
-                self._woken.recv(256)
         return readable
 
-    def read(self, connections: list[PolicyConnection]) -> None:
-        """Receive, and take up the requests."""
-        received, now = receive_from_each([each.socket for each in connections]), time.monotonic()
-        for connection, data in zip(connections, received, strict=True):
+    def read(self, connections: list[PolicyConnection], checks: dict[PolicyConnection, Mail]) -> None:
+        """Receive, and take up the requests. The usual ones go straight into `checks`, all others to `on_request`."""
+        received, now = receive_from_each([each.socket for each in connections], READ_BYTES), time.monotonic()
+        for connection, data, request in zip(connections, received, parse_requests(received, GRAMMAR), strict=True):
+            if isinstance(request, Mail) and connection.begin_check(now):
+                checks[connection] = request
+                continue
             try:
                 if isinstance(data, bytes):
-                    connection.data_received(data, now)
+                    connection.data_received(data, now, request)
                     if connection.unsent:
                         self.unflushed.add(connection)
                     else:
@@ -80,11 +90,13 @@ class PolicyPoller:
     def flush(self) -> None:
         """Send as much as the sockets take."""
         connections, self.unflushed = self.unflushed, set()
-        sent, now = send_to_each([(each.socket, each.unsent) for each in connections]), time.monotonic()
+        sent = send_to_each([each.socket for each in connections], [each.unsent for each in connections])
+        now = time.monotonic()
         for connection, count in zip(connections, sent, strict=True):
             try:
                 if isinstance(count, int):
-                    connection.data_sent(count, now)
+                    if connection.data_sent(count, now) and self.connections[connection] == select.EPOLLIN:
+                        continue
                 elif isinstance(count, BlockingIOError):
                     connection.data_sent(0, now)
                 else:
@@ -113,7 +125,7 @@ class PolicyPoller:
     def disconnect(self, connection: PolicyConnection) -> None:
         """Close at once, after the answers that the socket takes."""
         if connection.unsent:
-            send_to_each([(connection.socket, connection.unsent)])
+            send_to_each([connection.socket], [connection.unsent])
         self._register(connection, 0)
         del self.connections[connection], self._by_descriptor[connection.socket.fileno()]
         self.unflushed.discard(connection)
@@ -136,8 +148,8 @@ class PolicyPoller:
         self.stop_listening()
         for connection in list(self.connections):
             self.disconnect(connection)
-        for each in (self._waker, self._woken, self._epoll):
-            each.close()
+        self._waker.close()
+        self._epoll.close()
 
     def _register(self, connection: PolicyConnection, events: int) -> None:
         """Without events it leaves the set: epoll would report a hang-up again and again."""

@@ -1,62 +1,60 @@
-# Counterparts of protocol.py.
+# The component of protocol.py.
 
-from cpython.unicode cimport PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 
-cdef Original WHOLE_REQUEST = Original("whole_request")
-cdef Original TO_MAIL = Original("to_mail")
-
-# The name and the value that each line had last, if in ASCII. Postfix keeps its order, and most values.
-cdef list last_texts = [""] * 128
+cdef enum:
+    ATTRIBUTE_NAMES = 10
 
 
-cdef str attribute_text(const uint8_t* data, Py_ssize_t size, Py_ssize_t place):
-    place %= len(last_texts)
-    cdef str text = <str>last_texts[place]
-    if len(text) != size or memcmp(PyUnicode_1BYTE_DATA(text), data, size):
-        text = PyUnicode_DecodeUTF8(<char*>data, size, "backslashreplace")
-        if PyUnicode_IS_ASCII(text):
-            last_texts[place] = text
-    return text
-
-
-def whole_request(bytes data not None):
-    cdef Py_ssize_t number, size = len(data)
+cdef bint find_attributes(bytes data, Py_ssize_t most_lines, const Span* names, Span* values) noexcept:
+    """False unless `data` is exactly one request without CR. The value of a name that it lacks is NULL."""
     cdef const uint8_t* line = data_of(data)
-    cdef const uint8_t* last = line + size - 1
+    cdef const uint8_t* last = line + len(data) - 1
     cdef const uint8_t* end
     cdef const uint8_t* equals
-    limits = WHOLE_REQUEST.scope["limits"]
-    if not 2 < size <= <Py_ssize_t>limits.POLICY_LINE_BYTES or last[0] != c'\n' or memchr(line, c'\r', size):
-        return None
-    cdef dict attributes = {}
-    for number in range(<Py_ssize_t>limits.POLICY_ATTRIBUTES):
+    cdef int at
+    if len(data) < 3 or last[0] != c'\n' or memchr(line, c'\r', len(data)):
+        return False
+    for at in range(ATTRIBUTE_NAMES):
+        values[at].data = NULL
+    for _ in range(most_lines):
         end = <const uint8_t*>memchr(line, c'\n', last - line)
         equals = <const uint8_t*>memchr(line, c'=', end - line) if end else NULL
         if equals == NULL or equals == line:
-            return None
-        attributes[attribute_text(line, equals - line, 2 * number)] = attribute_text(equals + 1, end - equals - 1, 2 * number + 1)
+            return False
+        for at in range(ATTRIBUTE_NAMES):
+            if names[at].size == equals - line and memcmp(names[at].data, line, names[at].size) == 0:
+                values[at].data, values[at].size = equals + 1, end - equals - 1
+                break
         line = end + 1
         if line == last:
-            return attributes
-    return None
+            return True
+    return False
 
 
-def to_mail(attributes):
-    if type(attributes) is not dict:
-        return TO_MAIL.python(attributes)
-    cdef dict given = attributes
-    client, recipient = given.get("client_address"), given.get("recipient")
-    if (
-        given.get("request") != "smtpd_access_policy"
-        or given.get("protocol_state") != "RCPT"
-        or given.get("sasl_username")
-        or given.get("policy_context")
-        or not (client and recipient)
-        or client == "unknown"
-        or given.get("client_name") == ""
-    ):
-        return TO_MAIL.python(attributes)
-    name, sender, instance = given.get("client_name", ""), given.get("sender", ""), given.get("instance") or None
-    return new_named_tuple(
-        TO_MAIL.scope["Mail"], (client, name, sender, recipient, instance, False, False, given.get("helo_name", ""), "")
-    )
+cdef attribute_text(Span value):
+    return PyUnicode_DecodeUTF8(<const char*>value.data, value.size, "backslashreplace") if value.data else None
+
+
+def parse_requests(list received not None, grammar):
+    cdef Span names[ATTRIBUTE_NAMES]
+    cdef Span values[ATTRIBUTE_NAMES]
+    cdef Py_ssize_t at, most_bytes, most_lines
+    cdef tuple known, texts
+    cdef list requests = []
+    known, most_bytes, most_lines, mail_type, access_policy, rcpt, outgoing, unknown, no_address = grammar
+    for at in range(ATTRIBUTE_NAMES):
+        names[at].data = <const uint8_t*>PyUnicode_AsUTF8AndSize(known[at], &names[at].size)
+    for data in received:
+        if type(data) is not bytes or len(data) > most_bytes or not find_attributes(data, most_lines, names, values):
+            requests.append(None)
+            continue
+        texts = tuple([attribute_text(values[at]) for at in range(ATTRIBUTE_NAMES)])
+        kind, state, user, context, client, name, sender, recipient, instance, helo = texts
+        if kind == access_policy and state == rcpt and not user and context != outgoing and client and recipient:
+            client, name = no_address if client == unknown else client, unknown if name == "" else name or ""
+            fields = (client, name, sender or "", recipient, instance or None, False, False, helo or "", "")
+            requests.append(new_named_tuple(mail_type, fields))
+        else:
+            requests.append({each: text for each, text in zip(known, texts) if text is not None})
+    return requests

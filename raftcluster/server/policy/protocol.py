@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.errors import FrameError
@@ -21,7 +21,7 @@ from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.rules import DEFER, PASS
 from raftcluster.machines.greylist.settings import Unavailable
-from raftcluster.native import in_c
+from raftcluster.native import kernel
 
 REQUEST_BYTES: Final = 8 * limits.POLICY_LINE_BYTES
 NO_OPINION: Final = "DUNNO"
@@ -29,7 +29,12 @@ NO_OPINION: Final = "DUNNO"
 UNKNOWN: Final = "unknown"
 """Postfix's word for a client without a verified name, where Exim has none; also for an address that a proxy has withheld."""
 NO_ADDRESS: Final = "0.0.0.0"
+ACCESS_POLICY: Final = "smtpd_access_policy"
+RCPT: Final = "RCPT"
+OUTGOING: Final = "outgoing"
 Attributes = Mapping[str, str]
+Request = Mail | Attributes
+"""The mail to be checked; the attributes of a request that has none."""
 
 assert 2 * limits.ADDRESS_BYTES < REQUEST_BYTES, "a sender and a recipient of the greatest length fit one request"
 
@@ -67,8 +72,6 @@ class Parser:
             raise
 
     def _next(self) -> Attributes | None:
-        if not self._lines and (attributes := self._whole()) is not None:
-            return attributes
         buffer, start = self._buffer, 0
         while (end := buffer.find(b"\n", max(start, self._scanned))) >= 0:
             line = bytes(buffer[start:end])
@@ -82,15 +85,6 @@ class Parser:
         self._scanned = len(buffer)
         self._bound(0 if buffer == b"\r" else self._scanned)
         return None
-
-    def _whole(self) -> Attributes | None:
-        """Fast path for a small, well-formed request that has arrived completely; None for all others."""
-        end = self._buffer.find(b"\n\n", 0, limits.POLICY_LINE_BYTES)
-        if end <= 0 or (attributes := whole_request(bytes(self._buffer[: end + 2]))) is None:
-            return None
-        del self._buffer[: end + 2]
-        self._scanned = 0
-        return attributes
 
     def _take(self, line: bytes) -> None:
         self._bound(len(line))
@@ -116,10 +110,35 @@ class Parser:
         return attributes
 
 
-@in_c
-def whole_request(data: bytes) -> Attributes | None:
-    """A short cut past the `Parser`: the attributes if `data` is exactly one small, well-formed request without CR. Otherwise None."""
-    if len(data) > limits.POLICY_LINE_BYTES or not data.endswith(b"\n\n"):
+class Grammar(NamedTuple):
+    """The constants of `parse_requests`. The extension takes them, and the names, by their position."""
+
+    names: tuple[str, ...] = (
+        *("request", "protocol_state", "sasl_username", "policy_context"),
+        *("client_address", "client_name", "sender", "recipient", "instance", "helo_name"),
+    )
+    """Of the attributes that the server uses."""
+    most_bytes: int = limits.POLICY_LINE_BYTES
+    most_lines: int = limits.POLICY_ATTRIBUTES
+    mail_type: type[Mail] = Mail
+    access_policy: str = ACCESS_POLICY
+    rcpt: str = RCPT
+    outgoing: str = OUTGOING
+    unknown: str = UNKNOWN
+    no_address: str = NO_ADDRESS
+
+
+GRAMMAR: Final = Grammar()
+
+
+@kernel
+def parse_requests(received: list[bytes | OSError], grammar: Grammar) -> list[Request | None]:
+    """A short cut past the `Parser` for each read that is exactly one small, well-formed request without CR; None for all others."""
+    return [_whole_request(data, grammar) if isinstance(data, bytes) else None for data in received]
+
+
+def _whole_request(data: bytes, grammar: Grammar) -> Request | None:
+    if len(data) > grammar.most_bytes or not data.endswith(b"\n\n"):
         return None
     text = data[:-2].decode("utf-8", "backslashreplace")
     lines, attributes = text.split("\n"), {}
@@ -128,10 +147,12 @@ def whole_request(data: bytes) -> Attributes | None:
         if not (name and equals):
             return None
         attributes[name] = value
-    return None if "\r" in text or len(lines) > limits.POLICY_ATTRIBUTES else attributes
+    if "\r" in text or len(lines) > grammar.most_lines:
+        return None
+    return to_mail(attributes) or {name: attributes[name] for name in grammar.names if name in attributes}
 
 
-@lru_cache(maxsize=16)  # Most answers are one of a few.
+@lru_cache(maxsize=512)  # Most answers differ only in the seconds that are left.
 def response(action: str) -> bytes:
     """The answer. Raises `ValueError` for an empty action, or one with a control character, which would end the answer early."""
     if not action or not action.isprintable():
@@ -139,11 +160,10 @@ def response(action: str) -> bytes:
     return b"action=" + action.encode("utf-8") + b"\n\n"
 
 
-@in_c
 def to_mail(attributes: Attributes) -> Mail | None:
     """The mail to be checked. None unless the request is about a recipient (RCPT TO) of incoming mail."""
     get = attributes.get
-    if get("request") != "smtpd_access_policy" or get("protocol_state") != "RCPT" or is_outgoing(attributes):
+    if get("request") != ACCESS_POLICY or get("protocol_state") != RCPT or is_outgoing(attributes):
         return None
     client, recipient = get("client_address"), get("recipient")
     if not client or not recipient:
@@ -155,7 +175,7 @@ def to_mail(attributes: Attributes) -> Mail | None:
 
 def is_outgoing(attributes: Attributes) -> bool:
     """True for a request about mail of a local user: the client has authenticated, or main.cf says `policy_context=outgoing`."""
-    return bool(attributes.get("sasl_username")) or attributes.get("policy_context") == "outgoing"
+    return bool(attributes.get("sasl_username")) or attributes.get("policy_context") == OUTGOING
 
 
 def to_action(verdict: Verdict) -> str:

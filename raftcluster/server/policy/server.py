@@ -1,13 +1,14 @@
 """The policy server: Postfix asks it about every recipient, and it answers with the greylist's verdict.
 
-Theory of operation. One thread serves all connections (`poller`). A request becomes a check, which `Greylist.submit` takes without
-waiting. The verdict comes on the node's tick thread, often with many others, so verdicts pass through a queue that wakes the server's
-thread once for all of them. The greylist answers within its deadline even without the cluster. Should the node hang, the server answers
-with the administrator's `on_unavailable`. Checks carry Postfix's `instance`: a repeated request gets the same verdict and counts once.
+Theory of operation. One thread serves all connections (`poller`). The mails of all requests that one turn has read are a batch, which
+`Greylist.submit_many` takes without waiting. Their verdicts come on another thread as one list, or in parts if some wait for DNS. A queue
+hands them to the server's thread with one wake-up; it logs them and writes the answers together. The greylist answers within its deadline
+even without the cluster. Should the node hang, the server answers with the administrator's `on_unavailable`. Checks carry Postfix's
+`instance`: a repeated request gets the same verdict and counts once.
 
 1. Each request is answered within the deadline, or the connection is closed without an answer, as Postfix expects of a server in
    trouble: after malformed input, an incomplete request, or answers that are not read.
-2. All checks have the same time, so the oldest is the next to be overdue. A verdict after its deadline is dropped.
+2. All checks have the same time, so the oldest batch is the next to be overdue. A verdict after its deadline is dropped.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import threading
 import time
 from bisect import bisect_left
 from collections import Counter, OrderedDict, deque
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import cache, partial
 from typing import Final
 
@@ -36,10 +37,10 @@ from raftcluster.server.policy.poller import PolicyPoller
 from raftcluster.server.policy.postfix import postfix_line
 from raftcluster.server.policy.protocol import (
     NO_OPINION,
-    Attributes,
+    RCPT,
+    Request,
     is_outgoing,
     to_action,
-    to_mail,
     unavailable_action,
 )
 from raftcluster.transport import sockets
@@ -59,8 +60,19 @@ NOT_AT_RCPT: Final = (
 )
 
 
-_Check = tuple[PolicyConnection, Mail, float]
-"""With the time of its request."""
+_Answers = Sequence[Verdict | RaftclusterError | None]
+"""None stands for the end of the deadline."""
+
+
+class _Batch:
+    """The checks that were submitted together."""
+
+    __slots__ = ("asked_at", "waiting")
+
+    def __init__(self, checks: dict[PolicyConnection, Mail]) -> None:
+        self.asked_at = time.monotonic()
+        self.waiting = dict(enumerate(checks.items()))
+        """Those without an answer, by their place."""
 
 
 class PolicyServer:
@@ -94,9 +106,11 @@ class PolicyServer:
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
-        self._checks: OrderedDict[PolicyConnection, _Check] = OrderedDict()
-        """Those without an answer, the oldest first."""
-        self._verdicts: deque[tuple[_Check, Verdict | None, RaftclusterError | None]] = deque()
+        self._checks: dict[PolicyConnection, Mail] = {}
+        """The next batch."""
+        self._batches: OrderedDict[_Batch, None] = OrderedDict()
+        """Those that lack an answer, the oldest first."""
+        self._answers: deque[tuple[_Batch, Sequence[int], _Answers]] = deque()
         self._is_asleep = self._is_closing = False
         self._thread: threading.Thread | None = None
 
@@ -106,7 +120,7 @@ class PolicyServer:
         with contextlib.ExitStack() as opened:
             try:
                 listeners = [opened.enter_context(each) for each in open_listeners(*self._address, self._limit)]
-                self._poller = PolicyPoller(listeners, self._limit, self.check, self.warn)
+                self._poller = PolicyPoller(listeners, self._limit, self._on_request, self.warn)
             except OSError as error:
                 raise _refusal(error, self._listen) from error
             opened.callback(self._poller.close)
@@ -144,9 +158,9 @@ class PolicyServer:
             self._poller.wake()
             self._thread.join()
 
-    def _post(self, check: _Check, verdict: Verdict | None, error: RaftclusterError | None) -> None:
-        """The callback of a check. Any thread."""
-        self._verdicts.append((check, verdict, error))
+    def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
+        """The callback of a batch. Any thread."""
+        self._answers.append((batch, places, answers))
         if self._is_asleep:
             self._is_asleep = False
             self._poller.wake()
@@ -165,50 +179,59 @@ class PolicyServer:
 
     def _step(self, until: float) -> None:
         """Wait for something to do, at most until that time; take up all requests, and send all answers."""
-        poller, verdicts = self._poller, self._verdicts
+        poller, answers = self._poller, self._answers
         self._is_asleep = True  # before the look at the queue: a later verdict wakes the thread
-        if self._checks:
-            until = min(until, next(iter(self._checks.values()))[2] + self._deadline)
-        readable = poller.wait(0.0 if verdicts else max(0.0, until - time.monotonic()))
+        if self._batches:
+            until = min(until, next(iter(self._batches)).asked_at + self._deadline)
+        readable = poller.wait(0.0 if answers or self._checks else max(0.0, until - time.monotonic()))
         self._is_asleep = False
         if readable:
-            poller.read(readable)
+            poller.read(readable, self._checks)
+        if self._checks:
+            checks, self._checks = self._checks, {}
+            self._submit(checks)
         now = time.monotonic()
         if now >= until:
-            verdicts.extend([(each, None, None) for each in self._checks.values() if now >= each[2] + self._deadline])
-        while verdicts:
-            self._on_verdict(now, *verdicts.popleft())
+            for batch in self._batches:
+                if now >= batch.asked_at + self._deadline:
+                    answers.append((batch, list(batch.waiting), [None] * len(batch.waiting)))
+        while answers:
+            self._answer(now, *answers.popleft())
         if poller.unflushed:
             poller.flush()
 
-    def check(self, connection: PolicyConnection, attributes: Attributes) -> str | None:
-        """Check the mail of a request. Returns the action, or None if `connection.answer` is called later."""
+    def _on_request(self, connection: PolicyConnection, request: Request) -> str | None:
+        """The action; None for a mail, which joins the next batch."""
+        if isinstance(request, Mail):
+            self._checks[connection] = request
+            return None
         self._counts["requests"] += 1
-        if not self._has_seen_rcpt and not is_outgoing(attributes):
-            self._note_state(attributes.get("protocol_state", ""))
-        mail = to_mail(attributes)
-        if mail is None:
-            self._counts["no_opinion"] += 1
-            if is_outgoing(attributes):
-                self._greylist.correspondents.submit(attributes.get("sender", ""), attributes.get("recipient", ""))
-            return NO_OPINION
-        check = self._checks[connection] = (connection, mail, time.monotonic())
+        self._counts["no_opinion"] += 1
+        if is_outgoing(request):
+            self._greylist.correspondents.submit(request.get("sender", ""), request.get("recipient", ""))
+        elif not self._has_seen_rcpt:
+            self._note_state(request.get("protocol_state", ""))
+        return NO_OPINION
+
+    def _submit(self, checks: dict[PolicyConnection, Mail]) -> None:
+        self._counts["requests"] += len(checks)
+        self._has_seen_rcpt = True
+        batch, deadline = _Batch(checks), self._deadline * GREYLIST_SHARE
+        self._batches[batch] = None
         try:
-            self._greylist.submit(
-                partial(self._post, check),
-                client=mail.client,
-                client_name=mail.client_name,
-                sender=mail.sender,
-                recipient=mail.recipient,
-                instance=mail.instance,
-                helo=mail.helo,
-                source="",  # logged here, because the answer may be another one
-                deadline=self._deadline * GREYLIST_SHARE,
-            )
+            # Without a source the greylist does not log: the answer may be another one than its verdict.
+            self._greylist.submit_many(partial(self._post, batch), [*checks.values()], source="", deadline=deadline)
         except RaftclusterError as error:
-            del self._checks[connection]
-            return self._action_without_verdict(mail, error)
-        return None
+            self._post(batch, range(len(checks)), [error] * len(checks))
+        except Exception as error:  # noqa: BLE001 - it is logged
+            del self._batches[batch]
+            batch.waiting.clear()
+            self._counts["requests"] -= len(checks)
+            for connection, mail in checks.items():
+                if len(checks) > 1:  # One client's mail must not end the connections of the others.
+                    self._submit({connection: mail})
+                elif connection in self._connections:
+                    self._poller.fail(connection, error)
 
     def warn(self, kind: str, message: str) -> None:
         """Count and log a problem, at most once a second per kind: a hostile client must not fill the log."""
@@ -221,47 +244,62 @@ class PolicyServer:
             self._last_warning[kind] = (now, self._counts[kind])
 
     def _note_state(self, state: str) -> None:
-        self._has_seen_rcpt = state == "RCPT"
+        self._has_seen_rcpt = state == RCPT
         if state in OTHER_STATES and not self._other_state:
             self._other_state = state
             log.warning(NOT_AT_RCPT.format(state=state))
 
-    def _on_verdict(self, now: float, check: _Check, verdict: Verdict | None, error: RaftclusterError | None) -> None:
-        """Answer with the verdict; without one for the error, or because the deadline is over."""
-        connection, mail, asked_at = check
-        if self._checks.get(connection) is not check:
+    def _answer(self, now: float, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
+        """Log the answers to a part of a batch, and give them to the connections that still wait."""
+        waiting, counts, connections, unflushed = batch.waiting, self._counts, self._connections, self._poller.unflushed
+        answered, mails, verdicts = [], [], []
+        for place, answer in zip(places, answers, strict=True):
+            if place not in waiting:
+                continue
+            connection, mail = waiting.pop(place)
+            if connection not in connections:
+                continue
+            try:
+                if isinstance(answer, Verdict):
+                    verdict, action = answer, to_action(answer)
+                    counts[verdict.action] += 1
+                    if verdict.training:
+                        counts["training"] += 1
+                    if verdict.degraded:
+                        self.warn("degraded", f"{verdict.reason}: answered without the cluster, {verdict.action}")
+                else:
+                    verdict, action = self._without_verdict(answer)
+                connection.answer(action, now)
+            except Exception as error:  # noqa: BLE001 - it is logged
+                self._poller.fail(connection, error)
+            else:
+                answered.append(connection)
+                mails.append(mail)
+                verdicts.append(verdict)
+        if not waiting:
+            self._batches.pop(batch, None)
+        if not answered:
             return
-        del self._checks[connection]
-        if connection not in self._connections:
-            return
-        self.durations[bisect_left(DURATION_BOUNDS, now - asked_at)] += 1
-        self.total_duration += now - asked_at
+        self.durations[bisect_left(DURATION_BOUNDS, now - batch.asked_at)] += len(answered)
+        self.total_duration += (now - batch.asked_at) * len(answered)
+        unflushed.update(answered)
         try:
-            action = self._action_without_verdict(mail, error) if verdict is None else self._action(mail, verdict)
-            connection.answer(action, now)
-            self._poller.unflushed.add(connection)
-        except Exception as failure:  # noqa: BLE001 - it is logged
-            self._poller.fail(connection, failure)
+            self._greylist.decided_many(mails, verdicts, SOURCE)
+        except Exception as error:  # noqa: BLE001 - it is logged
+            for connection in answered:
+                connection.unsent = b""
+                self._poller.fail(connection, error)
 
-    def _action(self, mail: Mail, verdict: Verdict) -> str:
-        self._greylist.decided(mail, verdict, SOURCE)
-        self._counts[verdict.action] += 1
-        if verdict.training:
-            self._counts["training"] += 1
-        if verdict.degraded:
-            self.warn("degraded", f"{verdict.reason}: answered without the cluster, {verdict.action}")
-        return to_action(verdict)
-
-    def _action_without_verdict(self, mail: Mail, error: RaftclusterError | None) -> str:
+    def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
+        """The server's own verdict and its action: for an error, or because the deadline is over."""
         is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
         chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
-        reason = "overdue" if error is None else error.code
-        self._greylist.decided(mail, Verdict(action=chosen, reason=reason, degraded=True), SOURCE)
         if is_invalid:  # an invalid request stays invalid: deferring the mail would block it for ever
             self.warn("rejected", f"{error}; passed without greylisting")
-            return NO_OPINION
-        self.warn("overdue", f"{error or 'the node does not answer'}: answered without the cluster, {chosen}")
-        return unavailable_action(chosen)
+        else:
+            self.warn("overdue", f"{error or 'the node does not answer'}: answered without the cluster, {chosen}")
+        reason = "overdue" if error is None else error.code
+        return Verdict(action=chosen, reason=reason, degraded=True), unavailable_action(chosen)
 
     def _sweep(self) -> None:
         now = time.monotonic()

@@ -10,7 +10,16 @@ from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.verdict import Verdict
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
-from raftcluster.server.policy.protocol import REQUEST_BYTES, Attributes, Parser, response, to_action, to_mail
+from raftcluster.server.policy.protocol import (
+    GRAMMAR,
+    REQUEST_BYTES,
+    Attributes,
+    Parser,
+    parse_requests,
+    response,
+    to_action,
+    to_mail,
+)
 from tests.fuzz.source import Source
 from tests.support.local_host import LocalHost
 
@@ -42,6 +51,10 @@ def run(data: bytes) -> None:
     whole, trouble = _parse([body])
     cut, trouble_cut = _parse([body[at : at + step] for at in range(0, len(body), step)])
     assert (whole, trouble) == (cut, trouble_cut)
+    if (request := parse_requests([body], GRAMMAR)[0]) is not None:
+        [only] = whole
+        assert not trouble
+        assert request == (to_mail(only) or {name: only[name] for name in GRAMMAR.names if name in only})
     greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]))
     for attributes in whole:
         _answer(greylist, attributes)
