@@ -17,9 +17,11 @@ Without an answer nothing changes. A pass does not exempt by default, because sp
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
+from itertools import groupby
 from queue import SimpleQueue
 from typing import Final
 
@@ -39,6 +41,7 @@ from raftcluster.machines.greylist.rules import PASS
 from raftcluster.machines.greylist.settings import Settings, SettingsRevision
 
 DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
+_END_STEP_SECONDS: Final = 0.05  # Checks that travel together share the earliest end, so theirs differ by less.
 _CLIENTS_KEPT: Final = 16_384
 CORRESPONDENT: Final = "correspondent"
 _PASSED: Final = Verdict(action=PASS, reason=SPF)
@@ -50,6 +53,9 @@ class DnsChecks:
     def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
         """`exempt` makes the verdict for a reason."""
         self.lookups, self._decider, self._exempt = lookups, decider, exempt
+        self._lock = threading.Lock()
+        self._ready: list[tuple[CheckRequest, OnVerdict, float]] = []
+        """Checks that DNS has answered for, until they are submitted together."""
         self._pool_of: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], str | None]] | None = None
         """`_pool_after_pass` under these settings, with a cache."""
         self._repeated = (set[int](), set[int]())
@@ -74,7 +80,7 @@ class DnsChecks:
 
         def on_facts(facts: DnsFacts) -> None:
             if objection(facts):
-                self._decider.submit(request, partial(self._review_correspondent, request, on_verdict, end), end)
+                self._rejoin(request, partial(self._review_correspondent, request, on_verdict, end), end)
             else:
                 on_verdict(self._exempt(exemption.reason), None)
 
@@ -151,7 +157,7 @@ class DnsChecks:
             if objection(facts):
                 repetition = request.repeated(request.mail)
                 repetition.require_wait()
-                self._decider.submit(repetition, on_final, end)
+                self._rejoin(repetition, on_final, end)
             else:
                 on_final(verdict, None)
 
@@ -215,7 +221,23 @@ class DnsChecks:
             newer.add(hash(repetition.instance))
             if len(newer) >= limits.SPF_REPEATED:
                 self._repeated = (set(), newer)
-        self._decider.submit(repetition, on_verdict, end)
+        self._rejoin(repetition, on_verdict, end)
+
+    def _rejoin(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
+        """Submit a check in one batch with the others that become ready at the same time."""
+        with self._lock:
+            self._ready.append((request, on_verdict, end))
+            is_first = len(self._ready) == 1
+        if is_first:
+            self.lookups.call_soon(self._submit_ready)
+
+    def _submit_ready(self) -> None:
+        with self._lock:
+            ready, self._ready = self._ready, []
+        ready.sort(key=lambda each: each[2])
+        for _, group in groupby(ready, lambda each: each[2] // _END_STEP_SECONDS):
+            checks = list(group)
+            self._decider.submit_many([each[:2] for each in checks], checks[0][2])
 
 
 def objection(facts: DnsFacts) -> str:

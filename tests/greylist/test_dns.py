@@ -23,12 +23,14 @@ from raftcluster import limits
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.greylist import exemptions
 from raftcluster.greylist.api import Greylist
+from raftcluster.greylist.decider import Decider
 from raftcluster.greylist.lookups import nameservers as system
 from raftcluster.greylist.lookups.facts import DnsQuestion
 from raftcluster.greylist.lookups.nameservers import VARIABLE, Nameservers
 from raftcluster.greylist.lookups.resolver import CachingResolver
 from raftcluster.greylist.lookups.service import Lookups
 from raftcluster.greylist.request import CheckRequest
+from raftcluster.machines.greylist.check import Mail
 from raftcluster.machines.greylist.lists.machine import ListsMachine
 from raftcluster.machines.greylist.machine import GreylistMachine
 from raftcluster.machines.greylist.settings import Settings
@@ -532,6 +534,25 @@ def test_a_known_pool_takes_one_command_and_no_other_thread(
     host.now += DELAY
     assert greylist.check(**MAIL | {"client": "198.51.100.1", "client_name": "unknown"}).reason == "waited"
     assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
+
+
+def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    submit_many, batches = Decider.submit_many, []
+    monkeypatch.setattr(Decider, "submit_many", lambda *given: (batches.append(len(given[1])), submit_many(*given)))
+    server.spf("shop.example", POOL)
+    assert reason(greylist, sender="a@known.example") == "new"
+    server.awake.clear()
+    senders = [*(f"{each}@shop.example" for each in "abcde"), "b@known.example"]
+    answered: list[int] = []
+    mails = [Mail(**MAIL | {"sender": each}) for each in senders]
+    greylist.submit_many(lambda places, _: answered.extend(places), mails, deadline=60)
+    assert answered == [5]
+    assert greylist.explain(**MAIL | {"sender": "a@" + "x" * 64 + ".example"})["spf"] == "none", "the others wait now"
+    server.awake.set()
+    eventually(lambda: len(answered) == len(mails))
+    assert batches == [5]
 
 
 @pytest.mark.parametrize("ttls", [(0, 3600), (3600, 3600), (3600, 0)], ids=str)

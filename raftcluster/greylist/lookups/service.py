@@ -69,6 +69,14 @@ class Lookups:
                 return
         on_facts(DnsFacts())
 
+    def call_soon(self, work: Callable[[], None]) -> None:
+        """Call `work` on the thread, after the callbacks of all answers that have arrived; at once if there is no thread."""
+        with self._lock:
+            if self._thread is not None and self._is_usable():
+                self._thread.loop.call_soon_threadsafe(work)
+                return
+        work()
+
     def troubles(self, zones: Sequence[str]) -> dict[str, str]:
         """Alarm code -> text. Never waits; starts a test of the block lists if they are new, or if it is due."""
         with self._lock:
