@@ -30,7 +30,7 @@ GROUPS = {
     "Errors": "RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning LinkRefused "
     "OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull BackupDamaged BackupForeign",
     "State machines": "StateMachine ReadTables Tables Host",
-    "Greylisting": "Greylist Verdict node.greylist.lists node.greylist.records node.greylist.correspondents list_warning move_in",
+    "Greylisting": "Greylist Mail Verdict node.greylist.lists node.greylist.records node.greylist.correspondents list_warning move_in",
     "Configuration, leases, notifications": "Config Leases Lease LeaseHeld LeaseLost Notifications Notification",
     "Quarantine": "Quarantine Envelope SmtpDelivery",
     "Members and certificates": "node.members node.tokens node.certs rejoin readdress bury request_certificate write_bundle "

@@ -34,7 +34,7 @@ from raftcluster.feature_gate import OPEN, FeatureGate
 from raftcluster.greylist import provider_ranges
 from raftcluster.greylist.allowed_clients import AllowedClients
 from raftcluster.greylist.answer_sheet import AnswerSheet, check_mail, check_types, to_mails
-from raftcluster.greylist.batches import Answer, Batch, Batches, OnAnswers, answer_one, at_places
+from raftcluster.greylist.batches import Answer, Batches, MailBatch, OnAnswers, answer_one, at_places
 from raftcluster.greylist.client_names import load_suffixes
 from raftcluster.greylist.correspondents import Correspondents
 from raftcluster.greylist.decider import Decider, OnVerdict
@@ -226,8 +226,8 @@ class Greylist:
         `Rejected`, it is not called. The first check after the start or after a change of the lists may wait shortly for the tick
         thread. With an empty `source` the caller calls `decided` itself.
         """
-        mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-        self._submit(callback, mail, source, deadline)
+        fields = (client, client_name, sender, recipient, instance, authenticated, spf_pass, helo, "")
+        self._submit(callback, tuple.__new__(Mail, fields), source, deadline)  # Half the cost of `Mail(...)`.
 
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """`check` for each of `mails`, at a fraction of the cost. Returns their verdicts in the same order.
@@ -276,7 +276,7 @@ class Greylist:
                     check_mail(sheet.mails[place], place)
         self._submit_batch(sheet.put, batch, end)
 
-    def _submit_batch(self, on_answers: OnAnswers, batch: Batch, end: float) -> None:
+    def _submit_batch(self, on_answers: OnAnswers, batch: MailBatch, end: float) -> None:
         places, usual = batch.usual()
         if places:
             self._batches.submit(usual, places, on_answers, end)

@@ -40,10 +40,9 @@ T = TypeVar("T")
 Answer = Verdict | RaftclusterError
 OnAnswers = Callable[[Sequence[int], Sequence[Answer]], None]
 """Receives the places of some mails in their list, and the answer for each."""
-_new: Final = tuple.__new__  # A third of the cost of calling a named tuple's class.
 
 
-class Batch(NamedTuple):
+class MailBatch(NamedTuple):
     """Mails under one revision of the settings. All fields but the first have an item for each mail."""
 
     current: SettingsRevision
@@ -54,13 +53,13 @@ class Batch(NamedTuple):
     """None if the mail is not usual."""
     ids: Sequence[bytes | None]
 
-    def usual(self) -> tuple[Sequence[int], Batch]:
+    def usual(self) -> tuple[Sequence[int], MailBatch]:
         """The places of the usual mails, and their batch."""
         places = range(len(self.mails))
         if all(self.commands):
             return places, self
         columns: list[list[Any]] = [list(compress(each, self.commands)) for each in (places, *self[1:])]
-        return columns[0], Batch(self.current, *columns[1:])
+        return columns[0], MailBatch(self.current, *columns[1:])
 
 
 class Batches:
@@ -89,10 +88,14 @@ class Batches:
         self._collected: deque[tuple[Any, ...]] = deque()
         self._is_flush_due = False
 
-    def pack(self, mails: Sequence[Mail]) -> Batch:
+    def pack(self, mails: Sequence[Mail]) -> MailBatch:
         """The batch of any mails. The first one after the start or after a change of the lists waits for the tick thread."""
-        current = self._decider.known or self._decider.fresh_settings()
-        index, allowed = self._lists.index(), self._allowed_clients
+        return MailBatch(*self._pack(mails))
+
+    def _pack(self, mails: Sequence[Mail]) -> tuple[Any, ...]:
+        """The fields of the batch, which cost a single check less than the class."""
+        decider, allowed = self._decider, self._allowed_clients
+        current, index = decider.known or decider.fresh_settings(), self._lists.index()
         packed_under, indexed, packer = self._packing
         if packed_under is not current or indexed is not index:
             screen = Screen(current, index)
@@ -100,21 +103,21 @@ class Batches:
             self._packing = current, index, packer
         if packer is None:
             nothing = [None] * len(mails)
-            return Batch(current, mails, nothing, nothing, nothing)
+            return current, mails, nothing, nothing, nothing
         if current.auto_allow and allowed.late:
             allowed.refresh()
         pools = [""] * len(mails) if self._dns is None else self._dns.pools(current, mails)
         commands, ids = packer.pack(mails, pools, None if allowed.is_empty else allowed.allow)
-        return _new(Batch, (current, mails, pools, self._decider.without_unmerged(commands), ids))
+        return current, mails, pools, decider.without_unmerged(commands), ids
 
-    def submit(self, batch: Batch, places: Sequence[int], on_answers: OnAnswers, end: float) -> None:
+    def submit(self, batch: MailBatch, places: Sequence[int], on_answers: OnAnswers, end: float) -> None:
         """Decide about usual mails without waiting. `on_answers` gets each of their `places` once."""
         on_results = partial(self._on_results, batch, places, on_answers, end)
         self._decider.propose_many(batch.current, batch.commands, batch.ids, on_results, end)
 
     def _on_results(
         self,
-        batch: Batch,
+        batch: MailBatch,
         places: Sequence[int],
         on_answers: OnAnswers,
         end: float,
@@ -147,7 +150,7 @@ class Batches:
 
     def collect(self, callback: OnVerdict, mail: Mail, source: str, deadline: float) -> bool:
         """Have a mail join the next batch. False if it is not usual. Raises `Forked`."""
-        current, _, (pool,), (command,), (ident,) = self.pack((mail,))
+        current, _, (pool,), (command,), (ident,) = self._pack((mail,))
         if command is None:
             return False
         end = time.monotonic() + deadline
@@ -176,7 +179,7 @@ class Batches:
         for (current, source, _), singles in groups.items():
             _, ends, callbacks, mails, *packed = zip(*singles, strict=True)
             on_answers = partial(self._answer_singles, callbacks, mails, source)
-            self.submit(Batch(current, mails, *packed), range(len(mails)), on_answers, ends[0])
+            self.submit(MailBatch(current, mails, *packed), range(len(mails)), on_answers, ends[0])
 
     def _answer_singles(
         self,

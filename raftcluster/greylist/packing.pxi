@@ -221,8 +221,8 @@ cdef class CheckPacker:
 
     def pack(self, mails, pools, allow):
         cdef list commands = [], ids = []
-        for mail, pool in zip(mails, pools, strict=True):
-            command = self.command_of(<tuple>mail, pool, allow, ids) if type(mail) is self.mail_class else None
+        for mail in mails:
+            command = self.command_of(<tuple>mail, pools[len(commands)], allow, ids) if type(mail) is self.mail_class else None
             commands.append(command)
             if command is None:
                 ids.append(None)

@@ -7,6 +7,7 @@ senders itself, and asks the `Screen` once about each other client, name and rec
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from struct import unpack
 from typing import NamedTuple
 
 from raftcluster import limits
@@ -15,6 +16,7 @@ from raftcluster.greylist.addresses import RecipientForms, plain_sender, recipie
 from raftcluster.greylist.client_names import depends_on_address, must_wait_longer, pool_of
 from raftcluster.greylist.exemptions import PROVIDER_NAMES, ROLES
 from raftcluster.greylist.lists.index import BLOCK_SHIFT, ListIndex
+from raftcluster.greylist.lookups.nameservers import packed_address
 from raftcluster.greylist.request import SPF_POOL, CheckRequest
 from raftcluster.machines.greylist import aliases, check
 from raftcluster.machines.greylist.check import Mail
@@ -47,7 +49,9 @@ class Screen:
         """The network of a client."""
         settings = self.current.settings
         try:
-            network = network_of(client, settings.network4, settings.network6)
+            network = _wide_network(client, settings.network6) or network_of(
+                client, settings.network4, settings.network6
+            )
             return None if self.index.has_client(client) else network
         except Rejected:
             return None
@@ -113,6 +117,20 @@ class CheckPacker:
             return request if self._screen.is_usual(request) else None
         except (Rejected, TypeError, AttributeError):
             return None
+
+
+def _wide_network(client: str, prefix: int) -> bytes:
+    """`network_of` at a tenth of the cost, if the address is IPv6 and the network's last zeros are those that `::` stands for. Or empty."""
+    try:
+        number = int.from_bytes(packed_address(client)) >> 64
+    except (OSError, ValueError):
+        return b""
+    if prefix > 64 or not (number := number >> 64 - prefix << 64 - prefix) >> 48:
+        return b""
+    groups = b"%x:%x:%x:%x" % unpack(">4H", number.to_bytes(8))
+    while groups.endswith(b":0"):
+        groups = groups[:-2]
+    return b"%s::/%d" % (groups, prefix)
 
 
 def _is_provider(name: str | None) -> bool:

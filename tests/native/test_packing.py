@@ -3,8 +3,6 @@
 import os
 from random import Random
 
-import pytest
-
 from raftcluster import native
 from raftcluster.greylist.lists.index import ListIndex
 from raftcluster.greylist.packing import CheckPacker, Format, Screen
@@ -66,7 +64,7 @@ ODD = {
 }
 SETTINGS = {
     "network4": [1, 16, 32],
-    "network6": [48, 128],
+    "network6": [3, 48, 57, 65, 128],
     "auto_allow": [0],
     "pools": [False],
     "known_senders": ["domain", "none"],
@@ -102,7 +100,10 @@ def draw_sender(chance: Random) -> str | bytes:
 
 def draw_mail(chance: Random) -> Mail:
     four = ".".join([chance.choice(["192.0", "100.10", "0.255"]), *chance.choices(["0", "7", "9", "19", "255"], k=2)])
-    client = chance.choice([four] * 5 + [f"::ffff:{four}", f"2001:DB8::{chance.randrange(2)}:7"])
+    six = ":".join(chance.choices(["0", "0", "10", "2a01", "00fF"], k=8))
+    client = chance.choice(
+        [four] * 5 + [six, six, f"::ffff:{four}", f"2001:DB8::{chance.randrange(2)}:7", "fe80::1%lo"]
+    )
     return Mail(client, sender=draw_sender(chance), **{name: chance.choice(each) for name, each in USUAL.items()})
 
 
@@ -114,7 +115,6 @@ def draw_screen(chance: Random) -> Screen:
     return Screen(current, ListIndex(entries, 0))
 
 
-@pytest.mark.skipif(native.EXTENSION is None, reason="there is only the Python version")
 def test_commands_and_ids_are_equal_and_only_odd_mail_is_left_to_python() -> None:
     print("seed", SEED)
     chance, packed = Random(SEED), 0
