@@ -65,8 +65,8 @@ class Mail(NamedTuple):
     spf_pass: bool = False
     helo: str = ""
     pool: str = ""
-    """A name for all hosts that may retry this mail, besides the pool of `client_name`: the domain whose SPF record has the client.
-    Given only when a check that was deferred is repeated; with `spf_pass` the triplet then passes."""
+    """Set by the node, never by a caller: the domain whose SPF record has the client. All its hosts may retry this mail. If a
+    check that was deferred is repeated with it and with `spf_pass`, the triplet passes."""
 
 
 def command(
