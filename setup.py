@@ -12,13 +12,20 @@ IS_WANTED = os.environ.get("RAFTCLUSTER_BUILD") != "no"  # ./run says no when it
 if IS_WANTED and SOURCE.exists():  # An sdist has the generated C instead.
     from Cython.Build import cythonize
 
+    for former in SOURCE.parent.glob("extension.cpython-*.so"):  # Python would prefer it to this build.
+        former.unlink()
     cythonize(str(SOURCE), include_path=["."], force=True, quiet=True)
 
 extension = Extension(
     "raftcluster.native.extension",
     [str(SOURCE.with_suffix(".c"))],
-    define_macros=[("SOURCES_CHECKSUM", str(runpy.run_path("raftcluster/native/sources.py")["checksum"]()))],
-    extra_compile_args=["-g0", "-ffp-contract=off"],
+    define_macros=[
+        ("SOURCES_CHECKSUM", str(runpy.run_path("raftcluster/native/sources.py")["checksum"]())),
+        ("Py_LIMITED_API", "0x030B0000"),  # One build serves Python 3.11 and every later version.
+    ],
+    py_limited_api=True,
+    extra_compile_args=["-g0", "-Werror=implicit-function-declaration"],
     optional=True,
 )
-setup(ext_modules=[extension] if IS_WANTED else [], options={"build_ext": {"force": True}})
+options = {"build_ext": {"force": True}, "bdist_wheel": {"py_limited_api": "cp311"}}
+setup(ext_modules=[extension] if IS_WANTED else [], options=options)

@@ -1,8 +1,5 @@
 # The component of bloom.py.
 
-from cpython.mem cimport PyMem_Calloc
-from libc.stdint cimport uint32_t
-
 
 cdef inline uint32_t pattern_of(uint64_t hashed) noexcept:
     return 1U << (hashed >> 52 & 7) | 1U << 8 + (hashed >> 55 & 7) | 1U << 16 + (hashed >> 58 & 7) | 1U << 24 + (hashed >> 61)

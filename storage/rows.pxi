@@ -1,7 +1,5 @@
 # The components of rows.py.
 
-from cpython.mem cimport PyMem_Calloc
-
 
 @cython.final
 cdef class RunIndex:

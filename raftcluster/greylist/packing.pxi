@@ -1,8 +1,5 @@
 # `CheckPacker` of packing.py. The comments name the Python functions whose results it must have.
 
-cdef extern from "Python.h":
-    const char* PyUnicode_AsUTF8AndSize(object, Py_ssize_t*) except NULL
-
 cdef enum:
     PART_BYTES = 255  # SMTP allows no longer address or name. Python takes them all the same.
     DIGEST_BYTES = 16

@@ -1,11 +1,9 @@
-"""The optional C extension: the usual case of the functions that every check goes through. Raft, its log and the links have no part in it.
+"""The optional C extension: the loops over checks. Raft, its log and the links have no part in it.
 
-A function marked `@in_c` has a counterpart in Cython, in the `.pxi` file beside its module. The Python function is the specification.
-The counterpart has the same results and effects; for anything unusual, it calls the Python function before it has changed anything.
-So nodes with and without the extension have equal tables, and share a cluster. `tests/native/` runs the two side by side.
-
-A class with the base `FieldsInC` keeps the attributes that its counterparts use in a C structure. Python reads and writes them as usual, so
-either side can continue where the other has stopped. With the extension, these attributes accept only their declared types.
+A function or class marked `@kernel` is a *component*. It has a version of the same name in Cython, in the `.pxi` file beside its module.
+A component takes and returns bytes and plain values, and gets its constants as arguments. It may decline an unusual case before it has
+changed anything; its caller then takes the general way. So nodes with and without the extension have equal tables, and share a cluster.
+`tests/native/` runs the two versions side by side.
 
 Without a compiler the package is installed without the extension. `RAFTCLUSTER_EXTENSION=off` in the environment leaves it unused.
 """
@@ -14,15 +12,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from raftcluster.native.sources import checksum
 
 VARIABLE: Final = "RAFTCLUSTER_EXTENSION"
 
 F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 
 
 def is_turned_off() -> bool:
@@ -57,19 +53,3 @@ def kernel(plain: F) -> F:
     """The extension's function or class that has the name of `plain`; without the extension `plain` itself."""
     PLAIN[plain.__name__] = plain
     return plain if EXTENSION is None else cast(F, getattr(EXTENSION, plain.__name__))
-
-
-def in_c(function: F) -> F:
-    """The counterpart of `function`, which has it as `__wrapped__`; without the extension `function` itself."""
-    if EXTENSION is None:
-        return function
-    return cast(F, update_wrapper(EXTENSION.counterpart_of(function), function))
-
-
-class FieldsInC(Generic[T]):
-    """`FieldsInC["Name"]` is the extension's class of that name, or `object`."""
-
-    if not TYPE_CHECKING:
-
-        def __class_getitem__(cls, name: str) -> type:
-            return object if EXTENSION is None else getattr(EXTENSION, name)

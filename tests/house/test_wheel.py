@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Any
 
@@ -107,7 +106,7 @@ def test_the_wheel_holds_exactly_what_is_tracked(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     assert {name for name in names if ".dist-info/" not in name} == {
         *tracked,
-        f"raftcluster/native/extension{EXTENSION_SUFFIXES[0]}",
+        "raftcluster/native/extension.abi3.so",
     }
     assert [name for name in names if name.endswith("licenses/LICENSE")]
 

@@ -1,7 +1,5 @@
 # The component of batch.py. `GreylistMachine.apply` is the specification; the comments name its steps.
 
-from libc.string cimport memmove, memset
-
 cdef packed struct CheckHead:  # check.HEAD
     uint8_t[8] revision
     uint8_t[16] key

@@ -1,7 +1,5 @@
 # The component of protocol.py.
 
-from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
-
 cdef enum:
     ATTRIBUTE_NAMES = 10
 
@@ -42,6 +40,7 @@ def parse_requests(list received not None, grammar):
     cdef Py_ssize_t at, most_bytes, most_lines
     cdef tuple known, texts
     cdef list requests = []
+    new_tuple = getattr(tuple, "__new__")  # Cython would turn `tuple.__new__` into a call that ignores the class.
     known, most_bytes, most_lines, mail_type, access_policy, rcpt, outgoing, unknown, no_address = grammar
     for at in range(ATTRIBUTE_NAMES):
         names[at].data = <const uint8_t*>PyUnicode_AsUTF8AndSize(known[at], &names[at].size)
@@ -54,7 +53,7 @@ def parse_requests(list received not None, grammar):
         if kind == access_policy and state == rcpt and not user and context != outgoing and client and recipient:
             client, name = no_address if client == unknown else client, unknown if name == "" else name or ""
             fields = (client, name, sender or "", recipient, instance or None, False, False, helo or "", "")
-            requests.append(new_named_tuple(mail_type, fields))
+            requests.append(new_tuple(mail_type, fields))
         else:
             requests.append({each: text for each, text in zip(known, texts) if text is not None})
     return requests
