@@ -5,6 +5,17 @@ cdef inline uint32_t pattern_of(uint64_t hashed) noexcept:
     return 1U << (hashed >> 52 & 7) | 1U << 8 + (hashed >> 55 & 7) | 1U << 16 + (hashed >> 58 & 7) | 1U << 24 + (hashed >> 61)
 
 
+cdef Py_ssize_t hash_some(keys, uint64_t* hashes, Py_ssize_t most) except -1:
+    """Hash the next keys of an iterator and return their number. With several at hand, their waits for memory overlap."""
+    cdef Py_ssize_t count = 0
+    for key in keys:
+        hashes[count] = hash(key)
+        count += 1
+        if count == most:
+            break
+    return count
+
+
 @cython.final
 cdef class BloomFilter:
     cdef uint32_t* words
@@ -20,15 +31,23 @@ cdef class BloomFilter:
     def __dealloc__(self):
         PyMem_Free(self.words)
 
+    cdef inline uint32_t* word_of(self, uint64_t hashed) noexcept:
+        return self.words + (hashed >> 24 & self.mask)
+
     def add(self, keys):
-        cdef uint64_t hashed
+        cdef uint64_t[32] hashes
+        cdef Py_ssize_t at, count = 32
         cdef uint32_t* word
-        for key in keys:
-            hashed = hash(key)
-            word = self.words + (hashed >> 24 & self.mask)
-            self.left -= ~word[0] & pattern_of(hashed) != 0
-            word[0] |= pattern_of(hashed)
+        keys = iter(keys)
+        while count == 32:
+            count = hash_some(keys, hashes, 32)
+            for at in range(count):
+                prefetch(self.word_of(hashes[at]))
+            for at in range(count):
+                word = self.word_of(hashes[at])
+                self.left -= ~word[0] & pattern_of(hashes[at]) != 0
+                word[0] |= pattern_of(hashes[at])
 
     cpdef bint may_have(self, key) except -1:
         cdef uint64_t hashed = hash(key)
-        return not ~self.words[hashed >> 24 & self.mask] & pattern_of(hashed)
+        return not ~self.word_of(hashed)[0] & pattern_of(hashed)

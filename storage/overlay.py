@@ -18,7 +18,7 @@ Thread: the tick thread. The checkpoint thread reads frozen dictionaries, which 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from heapq import merge
 from itertools import accumulate, chain, groupby, islice
@@ -28,7 +28,7 @@ from typing import Final
 from raftcluster import limits
 from raftcluster.errors import Rejected
 from raftcluster.storage.image import Image
-from raftcluster.storage.ports import Row, TableStore, Unit, check_table, size_of
+from raftcluster.storage.ports import Finder, Row, TableStore, Unit, check_table, size_of
 
 GAP_ROWS: Final = 16  # removed rows from which a gap is remembered
 PAGE_ROWS: Final = 128  # read from the store at once, before their size is known
@@ -406,7 +406,7 @@ class TableWriter(TableReader):
         self.put(table, key, b"")  # checks the key, and records how to undo the write
         layers.active[key], layers.gap = None, gap
 
-    def direct(self, table: str) -> tuple[Changes, Changes, Callable[[bytes], bytes | None]]:
+    def direct(self, table: str) -> tuple[Changes, Changes, Finder]:
         """The active layer, the frozen one and the look-up in the store, for many reads and writes within one log entry.
 
         The caller may set valid keys of the active layer while no write awaits its `commit`; `rollback` does not undo that.

@@ -141,6 +141,13 @@ class Snapshot:
     Tables without rows have no chunk. Raises `Unavailable` once the store is closed."""
 
 
+class Finder(Protocol):
+    """The look-up in one stored table."""
+
+    def get(self, key: bytes, /) -> bytes | None:
+        """The value of `key`, or None."""
+
+
 class TableStore(Protocol):
     """Thread: reads, `refresh` and `close` on the tick thread; `checkpoint` and `install` return at once, and `done` and `on_health`
     are called on the checkpoint thread, in order, and must only signal; `snapshot` on any thread.
@@ -158,7 +165,7 @@ class TableStore(Protocol):
     def get(self, table: str, key: bytes) -> bytes | None:
         """The value of `key` as of the last `refresh`, or None."""
 
-    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
+    def finder(self, table: str) -> Finder:
         """`get` for many keys of one table. Valid until the next `refresh` or `renew`."""
 
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000) -> list[Row]:

@@ -1,33 +1,52 @@
 # The components of rows.py.
 
+from cpython.bytearray cimport PyByteArray_AsString
+from cpython.list cimport PyList_GetItem
+
+
+cdef inline uint32_t* slots_of(slots) noexcept:
+    return <uint32_t*>PyByteArray_AsString(slots)
+
 
 @cython.final
 cdef class RunIndex:
-    cdef BloomFilter keys
-    cdef uint8_t* slots
-    cdef size_t mask
+    cdef list tables
+    cdef size_t mask, left
 
-    def __cinit__(self, BloomFilter keys not None, slots):
-        self.keys, self.mask = keys, (1 << slots.bit_length()) - 1
-        self.slots = <uint8_t*>PyMem_Calloc(self.mask + 1, 1)
-        if self.slots == NULL:
-            raise MemoryError
-
-    def __dealloc__(self):
-        PyMem_Free(self.slots)
+    def __cinit__(self, keys):
+        self.tables, self.mask = [], (4 << (keys // 3).bit_length()) - 1
 
     def enter(self, keys, uint8_t ordinal):
-        cdef uint64_t hashed
-        self.keys.add(keys)
-        for key in keys:
-            hashed = hash(key)
-            self.slots[hashed & self.mask] = self.slots[(hashed ^ hashed >> 46 & 63) & self.mask] = ordinal
+        cdef uint64_t[32] hashes
+        cdef Py_ssize_t at, count = 32
+        cdef uint32_t* slot
+        keys = iter(keys)
+        while count == 32:
+            count = hash_some(keys, hashes, 32)
+            for at in range(count if self.tables else 0):
+                prefetch(slots_of(self.tables[0]) + (hashes[at] & self.mask))
+            for at in range(count):
+                if not self.left:
+                    self.tables = [bytearray((self.mask + 1) * sizeof(uint32_t)), *self.tables]
+                    self.left = (self.mask + 1) // 4 * 3
+                slot = self.place(slots_of(self.tables[0]), hashes[at])
+                self.left -= not slot[0]
+                slot[0] = hashes[at] >> 40 << 8 | ordinal
 
     cpdef int newest(self, key) except -1:
-        if not self.keys.may_have(key):
-            return 0
         cdef uint64_t hashed = hash(key)
-        return min(self.slots[hashed & self.mask], self.slots[(hashed ^ hashed >> 46 & 63) & self.mask])
+        cdef uint8_t ordinal
+        for slots in self.tables:
+            ordinal = self.place(slots_of(slots), hashed)[0] & 0xFF
+            if ordinal:
+                return ordinal
+        return 0
+
+    cdef uint32_t* place(self, uint32_t* slots, uint64_t hashed) noexcept:
+        cdef size_t at = hashed & self.mask
+        while slots[at] and slots[at] >> 8 != hashed >> 40:
+            at = at + 1 & self.mask
+        return slots + at
 
 
 @cython.final
@@ -40,7 +59,12 @@ cdef class RowFinder:
         self.read, self.table, self.keys, self.generations = read, table, keys, generations
         self.removed, self.failure, self.refusal = removed, failure, refusal
 
-    def get(self, key, /):
+    cdef inline expect(self, key):
+        """Have the processor fetch what `get` reads first."""
+        if self.keys is not None:
+            prefetch(self.keys.word_of(hash(key)))
+
+    cpdef get(self, key):
         cdef RunIndex index
         cdef list runs
         cdef bytes row
@@ -129,7 +153,14 @@ cdef class sorted_rows:
         if self.taken == len(self.keys):
             raise StopIteration
         cdef Py_ssize_t at = self.places[self.taken].number
+        cdef const uint8_t* ahead
         self.taken += 1
+        if self.taken + 8 < len(self.keys):  # In key order, the rows are scattered over the memory.
+            prefetch(PyList_GetItem(self.keys, self.places[self.taken + 8].number))
+            ahead = <const uint8_t*>PyList_GetItem(self.values, self.places[self.taken + 8].number)
+            prefetch(ahead)
+            prefetch(ahead + 64)
+            prefetch(ahead + 128)
         value = self.values[at]
         return self.keys[at], self.removed if value is None else self.kept + value
 

@@ -5,7 +5,8 @@ A row of a run has a mark of one byte before the value, or the mark `removed` al
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from operator import itemgetter
 from typing import Any, Final
@@ -24,28 +25,41 @@ _key: Final = itemgetter(0)
 class RunIndex:
     """The newest run of a generation that may hold a key. A run's ordinal is its position, from 1; at most 255.
 
-    Each slot has the ordinal of the newest run with a key that hashes to it. A key has two, close together, and the lower one counts.
+    Hash tables with linear probing: a slot has 24 bits of a key's hash, and the ordinal. One that is three quarters full is followed
+    by another. Keys that collide share the newer ordinal, so the reader goes on to older runs. Valid in one process only.
 
     Thread: one enters, any may read. A reader may get an ordinal that is too new for it, never one that is too old.
     """
 
-    def __init__(self, keys: BloomFilter, slots: int) -> None:
-        """`keys` is empty; `slots` is rounded up to a power of two."""
-        self._keys, self._slots = keys, bytearray(1 << slots.bit_length())
+    def __init__(self, keys: int) -> None:
+        """Each table has room for at least `keys` keys."""
+        self._mask, self._left = (4 << (keys // 3).bit_length()) - 1, 0
+        self._tables: list[array[int]] = []
 
-    def enter(self, keys: Collection[bytes], ordinal: int) -> None:
+    def enter(self, keys: Iterable[bytes], ordinal: int) -> None:
         """Note that the run with this ordinal holds `keys`. Call it in the order of ordinals."""
-        self._keys.add(keys)
-        slots, mask = self._slots, len(self._slots) - 1
         for hashed in map(hash, keys):
-            slots[hashed & mask] = slots[(hashed ^ hashed >> 46 & 63) & mask] = ordinal
+            if not self._left:
+                self._tables = [array("I", [0]) * (self._mask + 1), *self._tables]
+                self._left = (self._mask + 1) // 4 * 3
+            slots = self._tables[0]
+            at = self._place(slots, hashed)
+            self._left -= not slots[at]
+            slots[at] = (hashed >> 40 & 0xFFFFFF) << 8 | ordinal
 
     def newest(self, key: bytes) -> int:
         """The ordinal; 0 if no run has the key."""
-        if not self._keys.may_have(key):
-            return 0
-        hashed, mask = hash(key), len(self._slots) - 1
-        return min(self._slots[hashed & mask], self._slots[(hashed ^ hashed >> 46 & 63) & mask])
+        for slots in self._tables:
+            if ordinal := slots[self._place(slots, hash(key))] & 0xFF:
+                return ordinal
+        return 0
+
+    def _place(self, slots: array[int], hashed: int) -> int:
+        """The key's slot, or the free one that it would get."""
+        at, mark = hashed & self._mask, hashed >> 40 & 0xFFFFFF
+        while slots[at] and slots[at] >> 8 != mark:
+            at = at + 1 & self._mask
+        return at
 
 
 @kernel

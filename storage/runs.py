@@ -26,7 +26,6 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from raftcluster import codec
-from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.ports import Changes, Row
 from raftcluster.storage.rows import Change, RunIndex, merged_rows, sorted_rows
 
@@ -39,8 +38,6 @@ SWEEP_AHEAD: Final = 1.25
 LEAST_RUNS: Final = 24
 """A table gets runs only if databases are left for this many in each generation."""
 _LONGEST_RUN: Final = 3  # times `run_keys`
-_SLOTS_PER_KEY: Final = 5
-_FILTER_BITS: Final = 16  # Together with the slots, this keeps nearly all absent keys out of the runs.
 _PART_ROWS: Final = 256  # written without a pause, ...
 _PARTS: Final = 32  # ... or more, so that a large unit has no more pauses than this
 _PAUSE_SECONDS: Final = 0.0005
@@ -98,11 +95,11 @@ class RunGeneration:
     """No more changes are added to it."""
     position: bytes | None = None
     """The last key that was swept since the store was opened."""
-    index: RunIndex = field(default_factory=lambda: RunIndex(BloomFilter(1, 1), 0), compare=False, repr=False)
+    index: RunIndex = field(default_factory=lambda: RunIndex(0), compare=False, repr=False)
 
     def emptied(self, keys: int) -> RunGeneration:
         """A copy with an empty index for `keys` keys."""
-        return replace(self, index=RunIndex(BloomFilter(keys, _FILTER_BITS), keys * _SLOTS_PER_KEY))
+        return replace(self, index=RunIndex(keys))
 
 
 Generations = dict[str, tuple[RunGeneration, ...]]

@@ -37,7 +37,7 @@ from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageR
 from raftcluster.storage import disk, runs
 from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import Environment, LmdbError, database_names
-from raftcluster.storage.ports import Chunk, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
+from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
 
@@ -93,7 +93,7 @@ class _View:
             for table, found in state.generations.items()
         }
         """Of the tables with runs: newest first, their runs oldest first."""
-        self.finders: dict[str, Callable[[bytes], bytes | None]] = {}
+        self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
         """Each log entry reads the same few rows, and a view never changes."""
         self.reached = _reached(transaction, handles[CHECKPOINT])
@@ -192,23 +192,21 @@ class LmdbTableStore:
         """1.1 us; less for absent keys with a filter, more for keys in runs. Raises `StorageFailed` for damaged pages."""
         recent = self._view.recent
         if len(key) >= RECENT_KEY_BYTES:
-            return self.finder(table)(key)
+            return self.finder(table).get(key)
         if (table, key) in recent:
             return recent[table, key]
-        value = self.finder(table)(key)
+        value = self.finder(table).get(key)
         if len(recent) < RECENT_ROWS and len(value or b"") <= RECENT_VALUE_BYTES:
             recent[table, key] = value
         return value
 
-    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
+    def finder(self, table: str) -> Finder:
         view = self._view
         if table not in view.handles:
-            return _NO_ROWS.get
+            return _NO_ROWS
         if table not in view.finders:
             found = view.handles[table], view.filters.get(table), view.generations.get(table, [])
-            view.finders[table] = RowFinder(
-                view.transaction.get, *found, runs.REMOVED, LmdbError, self._env.refusal
-            ).get
+            view.finders[table] = RowFinder(view.transaction.get, *found, runs.REMOVED, LmdbError, self._env.refusal)
         return view.finders[table]
 
     def scan(
@@ -545,7 +543,7 @@ class LmdbTableStore:
         loaded = tuple(each.emptied(room) for each in found)
         for generation in loaded:
             for ordinal, run in enumerate(generation.runs, 1):
-                generation.index.enter(list(runs.keys_of(transaction, handles[run])), ordinal)
+                generation.index.enter(runs.keys_of(transaction, handles[run]), ordinal)
         return loaded
 
     def _begin(self) -> _View:

@@ -12,6 +12,7 @@ from libc.string cimport memchr, memcmp, memcpy, memmove, memset
 
 cdef extern from *:
     const int64_t SOURCES_CHECKSUM
+    void prefetch "__builtin_prefetch"(const void*)
 
 cdef extern from "blake2b.h":
     void blake2b_16(uint8_t* digest, const uint8_t* data, size_t size)

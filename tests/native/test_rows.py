@@ -53,7 +53,7 @@ def test_look_ups_read_the_same_runs_and_find_the_same_rows():
             generations, every, reads = [], bloom(room, 8), []
             every.add(newest)
             for generation in (found[3:], found[:3]):
-                generations.append((index(bloom(room, 16), 5 * room), generation))
+                generations.append((index(room), generation))
                 for ordinal, run in enumerate(generation, 1):
                     generations[-1][0].enter(run, ordinal)
 

@@ -22,6 +22,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import pairwise
+from types import SimpleNamespace
 
 from raftcluster import limits
 from raftcluster.errors import StorageFailed, StorageFull, Unavailable
@@ -276,8 +277,8 @@ class MemoryTables(_Health):
         view = self._view.get(table)
         return None if view is None else view.rows.get(key)
 
-    def finder(self, table: str) -> Callable[[bytes], bytes | None]:
-        return lambda key: self.get(table, key)
+    def finder(self, table: str) -> SimpleNamespace:
+        return SimpleNamespace(get=lambda key: self.get(table, key))
 
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS

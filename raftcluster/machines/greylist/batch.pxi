@@ -88,15 +88,27 @@ cdef class BatchTable:
 
     cdef dict changes, frozen
     cdef object stored
+    cdef RowFinder finder
+    """`stored`, if it can be called directly."""
 
     def __init__(self, table):
         self.changes, self.frozen, self.stored = table
+        self.finder = self.stored if isinstance(self.stored, RowFinder) else None
+
+    cdef bytes expect(self, const uint8_t* data, Py_ssize_t size):
+        """A key that is about to be read. With all keys of a check expected first, their waits for memory overlap."""
+        cdef bytes key = new_bytes(data, size)
+        if self.finder is not None:
+            self.finder.expect(key)
+        return key
 
     cdef bytes get(self, bytes key):
         cdef PyObject* found = PyDict_GetItem(self.changes, key)
         if found == NULL:
             found = PyDict_GetItem(self.frozen, key)
-        return self.stored(key) if found == NULL else <object>found
+        if found != NULL:
+            return <object>found
+        return self.stored.get(key) if self.finder is None else self.finder.get(key)
 
 
 @cython.final
@@ -178,7 +190,15 @@ cdef class CheckBatch:
             result = self.serve(check)
             if result is not False:
                 return result
-        cdef bytes key = new_bytes(check.head.key, sizeof(check.head.key))
+        cdef bytes key = self.records.expect(check.head.key, sizeof(check.head.key))
+        cdef list aliases = []
+        cdef BatchTable table
+        cdef Py_ssize_t at, earlier
+        cdef uint8_t kind
+        for at in range(check.alias_count):
+            kind = check.aliases[at].kind
+            table = self.aliases if kind == terms.attempt or kind == terms.sender else self.records
+            aliases.append(table.expect(check.aliases[at].key, sizeof(check.head.key)))
         cdef bytes old = self.records.get(key)
         cdef Standing best = Standing(0, 0, False), other
         if old is not None and not read_standing(old, &best):
@@ -193,13 +213,9 @@ cdef class CheckBatch:
         # `read_related` and `standing_of`
         cdef AliasTarget[15] targets  # More aliases do not fit the byte that has their length.
         cdef bint is_related = False, is_vouched = False, has_sender = False, has_correspondent = False
-        cdef Py_ssize_t at, earlier
-        cdef uint8_t kind
         cdef bytes target, row
-        cdef list aliases = []
         for at in range(check.alias_count):
-            kind, target = check.aliases[at].kind, new_bytes(check.aliases[at].key, sizeof(check.head.key))
-            aliases.append(target)
+            kind, target = check.aliases[at].kind, aliases[at]
             if kind == terms.attempt or kind == terms.sender:
                 for earlier in range(at):
                     if not memcmp(check.aliases[earlier].key, check.aliases[at].key, sizeof(check.head.key)):

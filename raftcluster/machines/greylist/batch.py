@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.machines.common import STATE
@@ -15,8 +15,8 @@ from raftcluster.machines.greylist import aliases, check, clients, expiry, recor
 from raftcluster.machines.greylist.settings import SettingsRevision
 from raftcluster.native import kernel
 
-DirectTable = tuple[dict[bytes, bytes | None], dict[bytes, bytes | None], Callable[[bytes], bytes | None]]
-"""The changes of a table, which take the writes; older changes; and the look-up of a stored row. The first that has a key counts."""
+DirectTable = tuple[dict[bytes, bytes | None], dict[bytes, bytes | None], Any]
+"""The changes of a table, which take the writes; older changes; and an object whose `get` finds a stored row. The first that has a key counts."""
 
 _TABLES: Final = (record.RECORDS, aliases.ALIASES, clients.CLIENTS, tombstones.FORGOTTEN, STATE)
 
