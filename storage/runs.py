@@ -38,6 +38,8 @@ SWEEP_AHEAD: Final = 1.25
 LEAST_RUNS: Final = 24
 """A table gets runs only if databases are left for this many in each generation."""
 _LONGEST_RUN: Final = 3  # times `run_keys`
+_SCATTERED_SHARE: Final = 8
+_SAMPLE_KEYS: Final = 64  # Keys are scattered if most of so many differ in their first byte.
 _PART_ROWS: Final = 256  # written without a pause, ...
 _PARTS: Final = 32  # ... or more, so that a large unit has no more pauses than this
 _PAUSE_SECONDS: Final = 0.0005
@@ -64,9 +66,17 @@ class RunBounds:
     slice_keys: int = 4_096
     """Keys swept in one transaction."""
 
-    def is_burst(self, rows: int, changes: int) -> bool:
-        """True when this many changes to a table of `rows` rows are worth a run."""
-        return changes >= self.burst_keys and rows >= self.burst_share * changes
+    def is_burst(self, rows: int, changes: Changes, unit_keys: int) -> bool:
+        """True when these changes to a table of `rows` rows are worth a run."""
+        return self.is_many(changes, unit_keys) and rows >= self.burst_share * len(changes)
+
+    def is_many(self, changes: Changes, unit_keys: int) -> bool:
+        """True for `burst_keys` changes, and for fewer scattered ones in a unit that has so many: each would cost a page."""
+        if len(changes) >= self.burst_keys:
+            return True
+        if unit_keys < self.burst_keys or len(changes) < self.burst_keys // _SCATTERED_SHARE:
+            return False
+        return len({key[0] for key in islice(changes, _SAMPLE_KEYS)}) > _SAMPLE_KEYS // 2
 
     def full_runs(self, rows: int) -> int:
         """Runs of a full generation whose table has `rows` rows."""

@@ -362,7 +362,7 @@ class LmdbTableStore:
         with self._publishing:
             handles, generations = dict(self._state.handles), dict(self._state.generations)
             filters = dict(self._state.filters)
-            due, bursts = 0.0, 0
+            due, bursts, unit_keys = 0.0, 0, sum(map(len, unit.changes.values()))
             with self._env.write() as transaction:
                 before = _reached(transaction, self._meta)
                 if before is not None and unit.index <= before[0]:
@@ -376,7 +376,7 @@ class LmdbTableStore:
                     handle = open_database(table)
                     found = generations.get(table, ())
                     rows = transaction.stat(handle)["entries"]
-                    is_burst = self._bounds.is_burst(rows, len(changes))
+                    is_burst = self._bounds.is_burst(rows, changes, unit_keys)
                     most = self._most_runs(table, handles, rows) if found or is_burst else 0
                     if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
                         most, length = max(1, most), self._bounds.full_run(rows)
@@ -390,7 +390,7 @@ class LmdbTableStore:
                         filters[table].add(changes)
                         if filters[table].left < 0:
                             del filters[table]
-                    if table not in filters and len(changes) >= self._bounds.burst_keys:
+                    if table not in filters and self._bounds.is_many(changes, unit_keys):
                         names = [table, *(run for each in generations.get(table, ()) for run in each.runs)]
                         if made := self._new_filter(transaction, [handles[name] for name in names]):
                             filters[table] = made

@@ -492,3 +492,12 @@ def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: byte
         transaction.put(b"runs", row, db=env.open_db(b"checkpoint", txn=transaction))
     with pytest.raises(StorageFailed, match="runs"):
         LmdbTableStore(tmp_path)
+
+
+def test_few_changes_of_a_busy_unit_count_as_many_if_they_are_scattered() -> None:
+    chance, bounds = random.Random(SEED), runs.DEFAULT
+    scattered = {chance.randbytes(16): b"" for _ in range(bounds.burst_keys // 4)}
+    neighbours = {number.to_bytes(8): b"" for number in range(bounds.burst_keys // 4)}
+    assert bounds.is_many(scattered, bounds.burst_keys)
+    assert not bounds.is_many(scattered, len(scattered))
+    assert not bounds.is_many(neighbours, bounds.burst_keys)
