@@ -128,6 +128,8 @@ class Overlay:
         self.frozen = False
         """A unit is being written: from `freeze` to `release`."""
         self._frozen_keys = 0
+        self._counted: int | None = None
+        """`active_keys` between operations: every turn of the tick thread asks."""
 
     # --- one operation
 
@@ -140,7 +142,7 @@ class Overlay:
     def commit(self) -> None:
         """End the operation and keep its writes."""
         self._undo.clear()
-        self._open = False
+        self._open, self._counted = False, None
 
     def rollback(self) -> None:
         """End the operation and undo its writes."""
@@ -153,14 +155,16 @@ class Overlay:
                 layers.active[key] = old
             layers.gap = None
         self._undo.clear()
-        self._open = False
+        self._open, self._counted = False, None
 
     # --- checkpoints
 
     @property
     def active_keys(self) -> int:
         """Keys changed since the last `freeze`."""
-        return sum(map(len, map(_active, self._layers.values())))
+        if self._open or self._counted is None:
+            self._counted = sum(map(len, map(_active, self._layers.values())))
+        return self._counted
 
     @property
     def keys(self) -> int:
@@ -172,7 +176,7 @@ class Overlay:
         if self._open or self.frozen:
             raise RuntimeError("a unit is under way" if self.frozen else "an operation is open")
         self.frozen = True
-        self._frozen_keys = self.active_keys
+        self._frozen_keys, self._counted = self.active_keys, None
         changes = {}
         for name, layers in self._layers.items():
             layers.freeze()
@@ -195,7 +199,7 @@ class Overlay:
         self._store.refresh()
         for layers in self._layers.values():
             layers.clear()
-        self.frozen = False
+        self.frozen, self._counted = False, None
         self._frozen_keys = 0
 
     def image(self, index: int) -> Image:
