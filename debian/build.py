@@ -17,6 +17,7 @@ from pathlib import Path
 
 import click
 
+from raftcluster import native
 from raftcluster.cli.main import main
 from raftcluster.hosts.deployment import artefact
 from raftcluster.hosts.installation import scripts
@@ -46,6 +47,8 @@ Each wheel in {HOME}/releases holds the copyright and licence of its project.
 def build(target: Path) -> Path:
     """The package, in the folder `target`."""
     with tempfile.TemporaryDirectory(prefix="raftcluster-deb-") as place:
+        if native.EXTENSION is None:
+            sys.exit(f"the package needs the C extension, which is here: {native.EXTENSION_STATE}")
         pushed = artefact(Path(place) / "artefact")
         tree = Path(place) / "tree"
         _fill(tree, pushed)

@@ -76,9 +76,8 @@ def encode_operation(operation: Operation) -> bytes:
     try:
         packed = pack(list(operation))
         if {*map(type, operation.commands)} != {bytes}:
-            received = unpack(
-                packed, limit_bytes=len(packed)
-            )  # What fails here, every node would skip without a result.
+            # What fails here, every node would skip without a result.
+            received = unpack(packed, limit_bytes=len(packed))
             if len(packed) > DEPTH and _is_too_deep(received):
                 raise ValueError(f"it nests deeper than {DEPTH}")
     except Exception as error:  # a caller's object may raise anything

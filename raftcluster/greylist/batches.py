@@ -32,9 +32,8 @@ from raftcluster.machines.greylist.settings import SettingsRevision
 
 log = logging.getLogger("raftcluster.greylist")
 
-STEP_SECONDS: Final = (
-    0.02  # Single checks whose deadlines are within one step share a batch, and the deadline of the first.
-)
+STEP_SECONDS: Final = 0.02
+"""Single checks whose deadlines are within one step share a batch, and the deadline of the first."""
 
 T = TypeVar("T")
 Answer = Verdict | RaftclusterError
@@ -197,9 +196,7 @@ class Batches:
                     callback(answer, None)
                 else:
                     callback(None, answer)
-            except (
-                BaseException
-            ):  # It is the embedding product's code, and must not keep the others from their answers.
+            except BaseException:  # The embedder's code must not keep the others from their answers.
                 log.exception("a caller's callback failed")
 
 

@@ -6,7 +6,7 @@ For each transport: a quarter of the entries arrives as it comes; then rsyslogd 
 meanwhile, it is started again; a quarter more. All must be there, and how many came twice is told. Then it is stopped once more,
 with a bound of 8 MiB for what is kept, and as much is logged as does not fit: what is kept must arrive, and the gap be told.
 
-Exit code 1 when something is missing. The figures in docs/performance.md are of this command.
+Exit code 1 when something is missing.
 """
 
 from __future__ import annotations
