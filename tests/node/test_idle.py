@@ -21,7 +21,7 @@ def test_an_idle_node_frees_the_pages_of_its_sweeps(tmp_path: Path, monkeypatch:
         node.config.set("a/b", 1, deadline=SECONDS)
         store = node._store
         eventually(lambda: (store.anchor() or (0,))[0] == node.status()["last_index"], SECONDS, "the last checkpoint")
-        assert store._view.buffered
+        assert store._view.generations
         monkeypatch.setattr(tables, "QUIET_SECONDS", 0.0)
         monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
-        eventually(lambda: not store._view.buffered, SECONDS, "a view of the swept tables")
+        eventually(lambda: not store._view.generations, SECONDS, "a view of the swept tables")

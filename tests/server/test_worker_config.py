@@ -24,7 +24,7 @@ NODE_ONLY = {
     "config": {"troubles"},
     "config.local": {"guard", "values"},
     "greylist": {"close", "preload", "troubles"},
-    "greylist.lists": {"refresh", "rule", "ruling"},
+    "greylist.lists": {"index", "refresh", "rule", "ruling"},
     "greylist.records": set(),
     "lease": set(),
     "notifications": {"close"},

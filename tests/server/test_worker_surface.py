@@ -21,7 +21,7 @@ from raftcluster.server.worker import WorkerGreylist
         (Config, api.RemoteConfig, "register aregister load aload apply", "close troubles"),
         (LocalConfig, api.RemoteLocal, "guard", "values"),
         (Greylist, WorkerGreylist, "", "close known_settings preload troubles"),
-        (GreylistLists, api.RemoteLists, "", "due refresh rule ruling"),
+        (GreylistLists, api.RemoteLists, "", "due index refresh rule ruling"),
         (Records, api.RemoteRecords, "", ""),
         (Notifications, api.RemoteNotifications, "", "close"),
         (Quarantine, api.RemoteQuarantine, "attach", "close"),
