@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterator
 
 import click
@@ -16,6 +17,7 @@ WIDTH = 100
 HEADER = """# Commands
 
 Generated from the commands' own help by `python -m docs.generators.cli_page --write`. Exit codes: [exit-codes.md](exit-codes.md).
+Below a command's name stand its arguments, and in brackets the [options that it shares](#shared-options) with others.
 """
 
 
@@ -33,27 +35,38 @@ def commands(
 
 
 def page(main: click.Command) -> str:
-    """The text of docs/reference/cli.md."""
+    """The text of docs/reference/cli.md. An option that several commands have alike is explained once."""
+    found = [(context, path, _options(context)) for context, path in commands(main, "raftcluster")]
+    uses = Counter(option for _, _, options in found for option in options)
+    # One name can have several meanings: only its most frequent one is shared.
+    shared = {names: text for (names, text), count in reversed(uses.most_common()) if count > 1}
     parts = [HEADER]
-    for context, path in commands(main, "raftcluster"):
-        usage = context.command.get_usage(context).removeprefix("Usage: ")
-        parts.append(f"## {path}\n\n```\n{' '.join(usage.split())}\n```\n")
+    for context, path, options in found:
+        common = [f"[{names.split()[0]}]" for names, text in options if shared.get(names) == text]
+        arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
+        level = "##" if path.count(" ") < 2 else "###"
+        parts.append(f"{level} {path.removeprefix('raftcluster ')}\n")
+        if usage := " ".join([*arguments, *common]):
+            parts.append(f"`{usage}`\n")
         parts.append(_prose(context.command.help or "") + "\n")
-        options = [each for each in context.command.get_params(context) if isinstance(each, click.Option)]
-        records = [record for each in options if (record := each.get_help_record(context))]
-        if records:
-            rows = [f"| `{_cell(names)}` | {_cell(' '.join(text.split()))} |" for names, text in records]
-            parts.append("\n".join(["| option | meaning |", "|---|---|", *rows]) + "\n")
-    return "\n".join(parts)
+        if own := [(names, text) for names, text in options if shared.get(names) != text]:
+            parts.append(_list(own))
+    return "\n".join([*parts, "## Shared options\n", _list(sorted(shared.items()))])
+
+
+def _options(context: click.Context) -> list[tuple[str, str]]:
+    """The names and the help of a command's options, without `--help`."""
+    records = (each.get_help_record(context) for each in context.command.params if isinstance(each, click.Option))
+    return [(names, " ".join(text.split())) for names, text in filter(None, records)]
+
+
+def _list(options: list[tuple[str, str]]) -> str:
+    return "".join(f"* `{names}`: {text}\n" for names, text in options)
 
 
 def _prose(text: str) -> str:
     """A docstring in Markdown. Paragraphs that click does not wrap, marked with \\b, become blocks of code."""
     return re.sub(r"\x08\n(.+?)(?=\n\n|\Z)", r"```\n\1\n```", inspect.cleandoc(text), flags=re.DOTALL)
-
-
-def _cell(text: str) -> str:
-    return text.replace("|", "\\|")
 
 
 if __name__ == "__main__":

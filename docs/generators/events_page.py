@@ -11,26 +11,20 @@ PAGE = ROOT / "docs" / "reference" / "events.md"
 HEADER = """# Events
 
 Generated from the code by `python -m docs.generators.events_page --write`. Where events are recorded and how to search them:
-[logs-and-events.md](../logs-and-events.md#events).
+[logs-and-events.md](../logs-and-events.md#events). The journal has the id as `MESSAGE_ID`, without dashes.
 
-| event | severity | fields | meaning |
-|---|---|---|---|
-"""
-IDS = """
-The journal has these ids as `MESSAGE_ID`, without dashes:
-
-| event | id |
-|---|---|
+| event | severity | fields | meaning | id |
+|---|---|---|---|---|
 """
 
 
 def page() -> str:
     """The text of docs/reference/events.md."""
     rows = [
-        f"| `{each.name}` | {each.severity} | {_names(each.fields)} | {each.meaning} |\n" for each in CATALOGUE.values()
+        f"| `{each.name}` | {each.severity} | {_names(each.fields)} | {each.meaning} | `{each.id}` |\n"
+        for each in CATALOGUE.values()
     ]
-    ids = [f"| `{each.name}` | `{each.id}` |\n" for each in CATALOGUE.values()]
-    return "".join([HEADER, *rows, IDS, *ids])
+    return "".join([HEADER, *rows])
 
 
 def _names(fields: tuple[str, ...]) -> str:

@@ -44,6 +44,13 @@ def test_the_commands_are_documented_as_they_are() -> None:
     assert cli_page.PAGE.read_text() == cli_page.page(main), "run: python -m docs.generators.cli_page --write"
 
 
+def test_an_option_of_several_commands_is_explained_once_unless_its_meaning_differs() -> None:
+    meanings = {"a": "Usual.", "b": "Usual.", "c": "Usual.", "d": "Other.", "e": "Other."}
+    commands = [click.Command(name, params=[click.Option(["--x"], help=text)]) for name, text in meanings.items()]
+    page = cli_page.page(click.Group(commands=commands))
+    assert (page.count("`[--x]`"), page.count("Usual."), page.count("Other.")) == (3, 1, 2)
+
+
 def test_the_configuration_is_documented_as_it_is() -> None:
     assert settings_page.PAGE.read_text() == settings_page.page(), (
         "run: python -m docs.generators.settings_page --write"
