@@ -16,7 +16,18 @@ WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
 
 
-@click.command()
+class _WithVariables(click.Command):
+    """A command that reads each option from a variable, too: --log-level from RAFTCLUSTER_LOG_LEVEL."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for option in self.params:
+            assert isinstance(option, click.Option)
+            option.envvar = f"RAFTCLUSTER_{option.opts[0].removeprefix('--').replace('-', '_').upper()}"
+            option.show_envvar = True
+
+
+@click.command(cls=_WithVariables)
 @click.option(
     "--policy",
     default="inet:127.0.0.1:10023",
@@ -26,17 +37,10 @@ LEVELS = ("debug", "info", "warning", "error")
 @click.option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answers to Postfix.")
 @click.option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
 @click.option("--workers-group", help="Group that may use the worker socket, beside this user and root.")
-@click.option("--read-group", envvar="RAFTCLUSTER_READ_GROUP", show_envvar=True, help="Group that may read the status.")
-@click.option(
-    "--change-group",
-    envvar="RAFTCLUSTER_CHANGE_GROUP",
-    show_envvar=True,
-    help="Group that may also change the configuration and the greylist.",
-)
+@click.option("--read-group", help="Group that may read the status.")
+@click.option("--change-group", help="Group that may also change the configuration and the greylist.")
 @click.option(
     "--alarm-command",
-    envvar="RAFTCLUSTER_ALARM_COMMAND",
-    show_envvar=True,
     help="Shell command that one member runs when an alarm begins or ends; the text is its input.",
 )
 @click.option(
@@ -68,6 +72,9 @@ def serve(
     """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
 
     At the start it prints the line for Postfix's main.cf. Before it stops, a leader transfers leadership.
+
+    Each option has a variable, which the service reads from /etc/default/raftcluster. An option overrides its variable,
+    and an empty variable counts as unset.
     """
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)

@@ -98,6 +98,19 @@ def test_kill_leaves_nothing_that_keeps_it_from_starting_again(node: Child, dire
     assert again.stop() == 0
 
 
+def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> None:
+    variables = [f"RAFTCLUSTER_POLICY=unix:{tmp_path}/policy", "RAFTCLUSTER_DEADLINE=30s", "RAFTCLUSTER_WEB="]
+    variables += ["RAFTCLUSTER_LOG_LEVEL=overridden"]
+    command = ["env", *variables, *program(), "-C", str(directory), "serve"]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert refused.returncode == 2 and "--log-level" in refused.stderr
+    with ExitStack() as stack:
+        child = Child("mx1", [*command, "--log-level", "info"], tmp_path / "log")
+        stack.callback(child.kill)
+        eventually(lambda: child.alive() and answers(directory))
+        assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
+
+
 def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child, directory: Path) -> None:
     refused = run(directory, "serve", "--policy", "none")
     assert refused.returncode == 8

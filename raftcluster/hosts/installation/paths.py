@@ -26,7 +26,7 @@ DIRECTORY: Final = "/var/lib/raftcluster"
 USER: Final = "raftcluster"
 UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
-"""Sets RAFTCLUSTER_OPTIONS, the options of `serve`."""
+"""Sets the variables of `serve`, and its options in RAFTCLUSTER_OPTIONS."""
 COMMAND: Final = "/usr/local/bin/raftcluster"
 LOG: Final = "/var/log/raftcluster.log"
 """The output of a node without a supervisor."""
@@ -142,7 +142,9 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin
 {prefix}/uninstall destroyed >&2 # what was cut off
 [ -e {prefix}/supervise ] || exit 0
 RAFTCLUSTER_OPTIONS=
+set -a
 [ ! -f {options} ] || . {options}
+set +a
 umask 077
 chown -R {user}:{user} {directory}
 # shellcheck disable=SC2086
