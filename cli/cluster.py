@@ -20,6 +20,7 @@ from raftcluster.cli.common import (
     author,
     control,
     data_directory,
+    if_needed_option,
     lab_option,
     options,
     progress,
@@ -79,9 +80,16 @@ def node_options(command: F) -> F:
 
 def show_joined(joined: Any) -> None:
     """Print the result of a join."""
-    output.result(
+    output.change(
         asdict(joined), f"joined {joined.cluster}; start this node with: raftcluster -C {data_directory()} serve"
     )
+
+
+def _reports_existing(name: str, cluster: str | None = None) -> bool:
+    """Print the result and return True if the directory has that node already."""
+    if found := raftcluster.existing_node(data_directory(), name, cluster):
+        output.no_change(found, f"{data_directory()} has the node {name} of cluster {found['cluster']}")
+    return found is not None
 
 
 @click.command(cls=Command)
@@ -90,12 +98,15 @@ def show_joined(joined: Any) -> None:
 @lab_option
 @realm_option
 @reason_option
-def init(name: str, new: dict[str, Any], lab: bool, realm: str | None, reason: str) -> None:
+@if_needed_option
+def init(name: str, new: dict[str, Any], lab: bool, realm: str | None, reason: str, if_needed: bool) -> None:
     """Create a cluster with this host as its only node. Start it with `raftcluster serve`."""
+    if if_needed and _reports_existing(new["node"], name):
+        return
     cluster_id = raftcluster.init(
         data_directory(), cluster=name, lab=lab, realm=realm, reason=reason, author=author(), progress=progress, **new
     )
-    output.result(
+    output.change(
         {"cluster": name, "cluster_id": cluster_id, "node": new["node"]},
         f"created cluster {name} in {data_directory()}; start it with: raftcluster -C {data_directory()} serve",
     )
@@ -107,11 +118,15 @@ def init(name: str, new: dict[str, Any], lab: bool, realm: str | None, reason: s
 @click.option("--arbiter", is_flag=True, help="Only vote: run no policy server, and pass leadership on.")
 @realm_option
 @reason_option
-def join(new: dict[str, Any], **given: Any) -> None:
+@if_needed_option
+def join(new: dict[str, Any], if_needed: bool, **given: Any) -> None:
     """Join a cluster through its member at ADDRESS (HOST:PORT). Start the node with `raftcluster serve`.
 
-    The token of `raftcluster invite` is read from standard input, or prompted for at a terminal.
+    The token of `raftcluster invite` is read from standard input, or prompted for at a terminal. With --if-needed, a node
+    of this name in the directory counts as joined, and no token is read.
     """
+    if if_needed and _reports_existing(new["node"]):
+        return
     show_joined(raftcluster.join(data_directory(), token=read_token(), progress=progress, **new, **given))
 
 

@@ -44,6 +44,11 @@ def _note_json(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
     ctx.meta[output.JSON] = wanted
 
 
+def _note_if_needed(ctx: click.Context, _: click.Parameter, wanted: bool) -> bool:
+    ctx.meta[output.IF_NEEDED] = wanted
+    return wanted
+
+
 json_option = click.option(
     "--json", is_flag=True, expose_value=False, callback=_note_json, help="Print the result as JSON."
 )
@@ -175,6 +180,12 @@ def options(*each: Callable[[F], F]) -> Callable[[F], F]:
 
 lab_option = click.option("--lab", is_flag=True, help="Not needed; accepted for compatibility.")
 reason_option = click.option("--reason", default="", help="Reason for the change, shown by `audit`.")
+if_needed_option = click.option(
+    "--if-needed",
+    is_flag=True,
+    callback=_note_if_needed,
+    help='Do nothing, and succeed, if the result is already there. With --json, "changed" is true or false.',
+)
 invitation_options = options(
     click.option("--ttl", type=Duration(), default="1h", show_default=True, help="Time until the token expires."),
     click.option(

@@ -19,6 +19,7 @@ from raftcluster.cli.common import (
     author,
     control,
     data_directory,
+    if_needed_option,
     reason_option,
     to_switch,
     until_interrupted,
@@ -103,6 +104,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
 @node_option
 @local_option
 @reason_option
+@if_needed_option
 def set_(
     key: str,
     value: str | None,
@@ -112,6 +114,7 @@ def set_(
     node: str | None,
     is_local: bool,
     reason: str,
+    if_needed: bool,
 ) -> None:
     """Set KEY on every node to VALUE or to the content of a file. JSON (5, true, "text", [1, 2]) is parsed; the rest is text.
 
@@ -126,9 +129,12 @@ def set_(
     if not text and value is not None:
         parsed = _as_registered(key, value, parsed)
     try:
+        if if_needed and raftcluster.has_value(control(), key, parsed, node, is_local=is_local):
+            output.no_change({"key": key}, f"{key} has that value")
+            return
         if is_local:
             control().config.set_local(key, parsed)
-            output.result({"key": key}, f"{key} set on this node")
+            output.change({"key": key}, f"{key} set on this node")
             return
         revision = control().config.set(
             key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
@@ -138,7 +144,7 @@ def set_(
             raise
         fault = f"{name} is too large, or has an integer of more than 64 bits or invalid text"
         raise raftcluster.Rejected(fault, subject=name, remedy=_VALUE_LIMIT) from error
-    output.result({"key": key, "revision": revision}, f"{key} set at revision {revision}")
+    output.change({"key": key, "revision": revision}, f"{key} set at revision {revision}")
 
 
 def _as_registered(key: str, text: str, parsed: Any) -> Any:

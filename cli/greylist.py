@@ -19,6 +19,7 @@ from raftcluster.cli.common import (
     Commands,
     author,
     control,
+    if_needed_option,
     json_or_text,
     options,
     pages,
@@ -84,7 +85,8 @@ def stats() -> None:
 @greylist.command()
 @click.argument("changes", metavar="[NAME=VALUE]...", nargs=-1)
 @reason_option
-def settings(changes: tuple[str, ...], reason: str) -> None:
+@if_needed_option
+def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
     """Show the settings, or change them in the whole cluster.
 
     An example of changes: `delay=4m 'text=Please wait %s s'`. Times are seconds or have units; switches take `on` and `off`;
@@ -100,9 +102,11 @@ def settings(changes: tuple[str, ...], reason: str) -> None:
             remedy = "training=on lets all mail pass, training=off greylists again"
             raise raftcluster.Rejected(f"there is no greylist setting {name!a}", subject=name, remedy=remedy)
         wanted[name] = _to_setting(value, current.get(name))
+    if if_needed and raftcluster.has_settings(control(), wanted):
+        wanted = {}
     if wanted:
         control().greylist.configure(wanted, reason=reason, author=author())
-    output.result(control().greylist.settings(), output.facts)
+    output.change(control().greylist.settings(), output.facts, is_changed=bool(wanted))
     for warning in control().status().get("warnings", ()):
         progress(f"warning: {warning}")
 

@@ -18,6 +18,7 @@ from raftcluster.cli.common import (
     Duration,
     author,
     control,
+    if_needed_option,
     options,
     pages,
     progress,
@@ -64,34 +65,69 @@ def lists() -> None:
 @click.option("--expires", type=Duration(), help="Time until the entry expires.", show_default="never")
 @click.option("--replace", is_flag=True, help="Replace an existing entry for this pattern.")
 @reason_option
-def add(effect: str, kind: str, pattern: str, comment: str, expires: float | None, **how: Any) -> None:
+@if_needed_option
+def add(effect: str, kind: str, pattern: str, comment: str, expires: float | None, if_needed: bool, **how: Any) -> None:
     """Add an entry on all nodes.
 
     Example: `add allow client 192.0.2.0/24 --comment 'our backup MX' --expires 30d`.
 
     `postmaster@` is that address at every domain, `/.../` a regular expression, the client `*` everybody, and the
     client name `unknown` a client without a verified name. A range, `192.0.2.10-192.0.2.20`, is added as its networks.
+
+    For --if-needed an entry is there if it has this effect, comment and lifetime; another one needs --replace.
     """
     kind, patterns = _to_patterns(kind, pattern)
     entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
-    revision = control().greylist.lists.add_all(
-        [{**entry, "pattern": each} for each in patterns], author=author(), **how
-    )
+
+    def needed() -> list[str]:
+        return raftcluster.missing_patterns(control(), effect, kind, patterns, comment, expires)
+
+    def add_all(chosen: list[str]) -> int:
+        entries = [{**entry, "pattern": each} for each in chosen]
+        return int(control().greylist.lists.add_all(entries, author=author(), **how))
+
+    revision = _change_needed(add_all, needed) if if_needed else add_all(patterns)
+    if revision is None:
+        output.no_change({}, "the entry exists")
+        return
     if warning := raftcluster.list_warning(kind, patterns[0]):
         progress(f"warning: {output.text(warning)}")
-    output.result({"revision": revision}, f"added; the lists are at revision {revision}")
+    output.change({"revision": revision}, f"added; the lists are at revision {revision}")
 
 
 @lists.command()
 @entry_arguments
 @reason_option
-def remove(effect: str, kind: str, pattern: str, reason: str) -> None:
+@if_needed_option
+def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -> None:
     """Remove an entry on all nodes."""
     kind, patterns = _to_patterns(kind, pattern)
-    revision = max(
-        control().greylist.lists.remove(effect, kind, each, author=author(), reason=reason) for each in patterns
-    )
-    output.result({"revision": revision}, f"removed; the lists are at revision {revision}")
+
+    def needed() -> list[str]:
+        return raftcluster.listed_patterns(control(), effect, kind, patterns)
+
+    def remove_all(chosen: list[str]) -> int:
+        remove_one = partial(control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
+        return int(max(map(remove_one, chosen)))
+
+    revision = _change_needed(remove_all, needed) if if_needed else remove_all(patterns)
+    if revision is None:
+        output.no_change({}, "there is no such entry")
+        return
+    output.change({"revision": revision}, f"removed; the lists are at revision {revision}")
+
+
+def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list[str]]) -> int | None:
+    """Change the patterns that need it. Returns the revision, or None if none does, also because another host was faster."""
+    patterns = needed()
+    while patterns:
+        try:
+            return change(patterns)
+        except Rejected:
+            before, patterns = patterns, needed()
+            if len(patterns) >= len(before):
+                raise
+    return None
 
 
 def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:

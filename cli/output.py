@@ -14,6 +14,8 @@ T = TypeVar("T")
 Cell = object
 JSON = "raftcluster.json"
 """The key in click's `meta` that says whether --json was given."""
+IF_NEEDED = "raftcluster.if_needed"
+"""The same for --if-needed."""
 _STYLED_ROWS = 1_000  # rich would take minutes for a long list
 _TIMES = ("time", "since", "captured", "expires")
 """Fields in milliseconds of cluster time, beside those that end in `_ms`."""
@@ -32,6 +34,16 @@ def result(value: T, show: str | Callable[[T], None]) -> None:
         click.echo(show)
     else:
         show(value)
+
+
+def change(value: Mapping[str, Any], show: str | Callable[[Any], None], *, is_changed: bool = True) -> None:
+    """`result` for a command with --if-needed. If that was given, the value has the field `changed`."""
+    result({**value, "changed": is_changed} if click.get_current_context().meta.get(IF_NEEDED) else value, show)
+
+
+def no_change(value: Mapping[str, Any], why: str) -> None:
+    """Print the result of a command that was not needed."""
+    change(value, f"no change: {why}", is_changed=False)
 
 
 def as_json(value: Any) -> None:

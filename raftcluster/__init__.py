@@ -78,6 +78,11 @@ if typing.TYPE_CHECKING:
         known_hosts as known_hosts,
     )
     from raftcluster.lifecycle import backup as backup
+    from raftcluster.server.if_needed import existing_node as existing_node
+    from raftcluster.server.if_needed import has_settings as has_settings
+    from raftcluster.server.if_needed import has_value as has_value
+    from raftcluster.server.if_needed import listed_patterns as listed_patterns
+    from raftcluster.server.if_needed import missing_patterns as missing_patterns
     from raftcluster.lifecycle.backup.restore import restore as restore
     from raftcluster.lifecycle.bootstrap import (
         import_bundle as import_bundle,
@@ -130,6 +135,7 @@ _HOMES: typing.Final = {
     "raftcluster.hosts.remote.ssh": "Login",
     "raftcluster.hosts.search": "Wanted browse discover examine known_hosts",
     "raftcluster.lifecycle.backup.restore": "restore",
+    "raftcluster.server.if_needed": "existing_node has_settings has_value listed_patterns missing_patterns",
     "raftcluster.lifecycle.bootstrap": "import_bundle init join request_certificate verify_certificates write_bundle",
     "raftcluster.lifecycle.destruction": "bury",
     "raftcluster.lifecycle.rejoin": "rejoin",

@@ -37,6 +37,7 @@ GROUPS = {
     "import_bundle verify_certificates",
     "Backups and verification": "backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview "
     "backup.Survivor backup.recover backup.Recovered scrub verify_config",
+    "Repeatable changes": "existing_node has_settings has_value listed_patterns missing_patterns",
     "Status": "NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE",
     "Logs and reports": "node.maillog read_logs select_logs read_events postgrey_lines greylist_report GreylistReport report_tables "
     "report_html postgreyreport_lines",
