@@ -23,6 +23,8 @@ from raftcluster.volumes import SYSTEM_NAMES
 
 PREFIX: Final = "/opt/raftcluster"
 DIRECTORY: Final = "/var/lib/raftcluster"
+FILES: Final = "/var/lib/raftcluster-files"
+"""The folder of `serve --files`. It has one name on all hosts, so that they can have one main.cf."""
 USER: Final = "raftcluster"
 UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
@@ -31,6 +33,12 @@ COMMAND: Final = "/usr/local/bin/raftcluster"
 LOG: Final = "/var/log/raftcluster.log"
 """The output of a node without a supervisor."""
 _OURS: Final = "# Written by raftcluster push; what is changed here is lost at the next one."
+KEEP_FILES: Final = f"""if [ -d {FILES} ] && ! rmdir {FILES} 2>/dev/null; then
+    chown -hR root:root {FILES}
+    echo "raftcluster: the tables in {FILES} stay; delete them when no mail server reads them any more" >&2
+fi"""
+"""A step of each removal of the program. Postfix defers all mail while a table is missing, so only an empty folder is deleted.
+The tables go to root, because a later user may get the id of the node's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +65,8 @@ class HostPaths:
             "options": OPTIONS,
             "command": COMMAND,
             "log": LOG,
+            "files": FILES,
+            "keep_files": KEEP_FILES,
             "system_names": " | ".join(SYSTEM_NAMES),
         }
         return {
@@ -85,9 +95,6 @@ Wants=network-online.target
 After=network-online.target nftables.service
 # On Debian 12 and Ubuntu postfix.service only groups the instances.
 Before=postfix.service postfix@-.service
-# A node, or one of a destroyed cluster whose end was cut off.
-ConditionPathExists=|{directory}/VERSION
-ConditionPathExists=|{directory}/DESTROYED
 
 [Service]
 Type=notify
@@ -118,7 +125,11 @@ RuntimeDirectory=raftcluster
 UMask=0077
 LimitCORE=0
 LimitNOFILE=65536
+Environment=RAFTCLUSTER_FILES={FILES}
 EnvironmentFile=-{OPTIONS}
+# A node, one of a destroyed cluster whose end was cut off, or a host that forms a cluster with its peers.
+ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTROYED ] || [ -n "$$RAFTCLUSTER_PEERS" ] || \\
+    echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers'
 # init, join and restore are run by root; whose files they are is settled here.
 ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}
 ExecStart={program} -C {directory} serve $RAFTCLUSTER_OPTIONS
@@ -143,6 +154,7 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin
 [ -e {prefix}/supervise ] || exit 0
 RAFTCLUSTER_OPTIONS=
 set -a
+RAFTCLUSTER_FILES={files}
 [ ! -f {options} ] || . {options}
 set +a
 umask 077
@@ -207,6 +219,9 @@ if made unit; then
     if [ -d /run/systemd/system ]; then systemctl disable --quiet raftcluster.service || :; fi
     rm -f {unit}
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+fi
+if made unit || made user; then
+{keep_files}
 fi
 if made user && id -u {user} >/dev/null 2>&1; then
     userdel {user} >/dev/null 2>&1 || {{ echo "the user {user} cannot be removed: do processes run as it?" >&2; exit 1; }}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, UNIT, USER
+from raftcluster.hosts.installation.paths import COMMAND, FILES, LOG, OPTIONS, UNIT, USER
 from raftcluster.hosts.remote.facts import PIP_WHEELS
 
 READINESS: Final = "raftcluster/server/supervisor.py"
@@ -115,8 +115,10 @@ ACCOUNT: Final = f"""
 id -u {USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir "$directory" --no-create-home \\
     --shell /usr/sbin/nologin {USER}
 [ -e "$directory" ] || install -d -m 700 -o {USER} -g {USER} "$directory"
+[ -e {FILES} ] || install -d -m 755 {FILES}
+chown -hR {USER}:{USER} {FILES}
 """
-"""Create the user and $directory."""
+"""Create the user, $directory and the folder of shared files, which an earlier installation may have left."""
 
 SENDMAIL: Final = f"! getent group postdrop >/dev/null || usermod --append --groups postdrop {USER}"
 """Let the node use Postfix's sendmail. It gains no privileges, so the set-group-ID bit of postdrop has no effect."""
