@@ -78,7 +78,7 @@ if typing.TYPE_CHECKING:
         known_hosts as known_hosts,
     )
     from raftcluster.lifecycle import backup as backup
-    from raftcluster.server.if_needed import existing_node as existing_node
+    from raftcluster.lifecycle.bootstrap import existing_node as existing_node
     from raftcluster.server.if_needed import has_settings as has_settings
     from raftcluster.server.if_needed import has_value as has_value
     from raftcluster.server.if_needed import listed_patterns as listed_patterns
@@ -135,8 +135,8 @@ _HOMES: typing.Final = {
     "raftcluster.hosts.remote.ssh": "Login",
     "raftcluster.hosts.search": "Wanted browse discover examine known_hosts",
     "raftcluster.lifecycle.backup.restore": "restore",
-    "raftcluster.server.if_needed": "existing_node has_settings has_value listed_patterns missing_patterns",
-    "raftcluster.lifecycle.bootstrap": "import_bundle init join request_certificate verify_certificates write_bundle",
+    "raftcluster.server.if_needed": "has_settings has_value listed_patterns missing_patterns",
+    "raftcluster.lifecycle.bootstrap": "existing_node import_bundle init join request_certificate verify_certificates write_bundle",
     "raftcluster.lifecycle.destruction": "bury",
     "raftcluster.lifecycle.rejoin": "rejoin",
     "raftcluster.lifecycle.scrub": "scrub verify_config",

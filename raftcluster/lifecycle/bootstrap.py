@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any
 
 from raftcluster.arguments import plain_name, to_address, to_names
@@ -22,13 +23,23 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership import certs, creation
 from raftcluster.membership.address_change import is_wildcard
 from raftcluster.membership.certs import CertificateReport
+from raftcluster.membership.cleanup import is_marked
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.join import Joined, JoinRequestFile, import_bundle, write_bundle
 from raftcluster.migration import Migration
+from raftcluster.storage.directory import check_node, read_object
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
-__all__ = ["import_bundle", "init", "join", "request_certificate", "verify_certificates", "write_bundle"]
+__all__ = [
+    "existing_node",
+    "import_bundle",
+    "init",
+    "join",
+    "request_certificate",
+    "verify_certificates",
+    "write_bundle",
+]
 
 
 def init(
@@ -121,6 +132,18 @@ def join(
         reason=reason,
         progress=progress,
     )
+
+
+def existing_node(path: str | os.PathLike[str], name: str, cluster: str | None = None) -> dict[str, Any] | None:
+    """The ids and the cluster of the node in `path`, which may run; None unless it has that name and is of `cluster`."""
+    file = Path(path, "node.json")
+    node = read_object(file) if file.parent.is_dir() else None
+    if node is None or is_marked(path):
+        return None
+    check_node(node, file)
+    if node["name"] != name or cluster not in (None, node["cluster"]):
+        return None
+    return {"cluster": node["cluster"], "cluster_id": node["cluster_id"], "node": name, "node_id": node["node_id"]}
 
 
 def request_certificate(

@@ -6,7 +6,6 @@ Reads are linearizable, so a node that trails never takes an outdated value for 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 from raftcluster.arguments import to_seconds
@@ -14,21 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.greylist.lists.patterns import to_ascii, to_pattern
 from raftcluster.machines.config.rules import canonical, override
 from raftcluster.machines.greylist.settings import DURATIONS, Settings
-from raftcluster.membership.cleanup import is_marked
 from raftcluster.server.client import Client
-from raftcluster.storage.directory import check_node, read_object
-
-
-def existing_node(directory: Path, name: str, cluster: str | None = None) -> dict[str, Any] | None:
-    """The ids and the cluster of the node in `directory`, which may run; None unless it has that name and is of `cluster`."""
-    file = directory / "node.json"
-    node = read_object(file) if directory.is_dir() else None
-    if node is None or is_marked(directory):
-        return None
-    check_node(node, file)
-    if node["name"] != name or cluster not in (None, node["cluster"]):
-        return None
-    return {"cluster": node["cluster"], "cluster_id": node["cluster_id"], "node": name, "node_id": node["node_id"]}
 
 
 def has_value(client: Client, key: str, value: Value, node: str | None, *, is_local: bool) -> bool:
