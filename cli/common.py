@@ -106,6 +106,17 @@ class Duration(_ParamType):
             self.fail(f"{value!r} is not a duration; examples: 90, 30m, 1h, 2d", param, ctx)
 
 
+class Size(_ParamType):
+    """Bytes, or a number with K, M, G or T."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        found = re.fullmatch(r"([0-9]{1,18}(?:\.[0-9]+)?) ?(?:([KMGT])I?)?B?", str(value).strip().upper())
+        size = int(float(found[1]) * 1024 ** " KMGT".index(found[2] or " ")) if found else 0
+        return size or self.fail(f"{value!r} is not a size; examples: 500M, 5G", param, ctx)
+
+
 class Time(_ParamType):
     """A time in ISO 8601 or as commands print it, a time of today, `today` or `yesterday`. It is local unless it has a zone."""
 

@@ -9,7 +9,8 @@ from typing import Any
 import click
 
 import raftcluster
-from raftcluster.cli.common import Address, Duration, data_directory
+from raftcluster import limits
+from raftcluster.cli.common import Address, Duration, Size, data_directory
 from raftcluster.cli.log_writer import LogWriter
 
 WEB = "127.0.0.1:9778"
@@ -51,6 +52,23 @@ class _WithVariables(click.Command):
     metavar="[HOST:PORT]",
     help=f"Serve the status page, /metrics, /live and /ready over HTTPS; without an address at {WEB}.",
 )
+@click.option(
+    "--quarantine", type=Address(), help="Loopback address at which to take marked mail from Postfix, by LMTP."
+)
+@click.option(
+    "--release",
+    type=Address(),
+    default=limits.QUARANTINE_RELEASE,
+    show_default=True,
+    help="SMTP server, without filters, that gets released mail.",
+)
+@click.option(
+    "--quarantine-size",
+    type=Size(),
+    default=f"{limits.QUARANTINE_STORE_BYTES >> 30}G",
+    show_default=True,
+    help="Limit of held mail on this host.",
+)
 @click.option("--listen", type=Address(), help="New address to listen on for other nodes; it is stored.")
 @click.option("--advertise", type=Address(), help="New address at which other nodes reach this one; they are informed.")
 @click.option("--arbiter/--no-arbiter", default=None, help="Make this node an arbiter, as `join` does, or end that.")
@@ -83,6 +101,7 @@ def serve(
     )
     if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
+    logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     if listen or advertise:
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
     address = None if policy == "none" else policy

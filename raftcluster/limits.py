@@ -277,7 +277,7 @@ NOTIFICATION_SECONDS: Final = 7 * 86_400.0  # default lifetime
 NOTIFICATION_MAX_SECONDS: Final = 365 * 86_400.0
 NOTIFICATION_CONSUMERS: Final = 1_000
 
-# --- quarantine: envelopes only; the embedding product stores the messages
+# --- quarantine: the cluster has the envelopes; messages are files of each host, or of the embedding product
 QUARANTINE_MESSAGES: Final = 100_000  # beyond it captures are refused; nothing is evicted
 QUARANTINE_BYTES: Final = 256 * MIB  # of all envelopes
 QUARANTINE_ENVELOPE_BYTES: Final = 128 * KIB
@@ -296,6 +296,12 @@ QUARANTINE_REPLY_SECONDS: Final = 600.0  # after the final dot (RFC 5321, 4.5.3.
 QUARANTINE_CLAIM_MAX_SECONDS: Final = 3_600.0
 QUARANTINE_PAGE: Final = 100  # messages of a list; together they fit a frame
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB
+QUARANTINE_HEADER_BYTES: Final = 64 * KIB  # of a header are read; decoded, they fit a frame
+QUARANTINE_RELEASE: Final = "127.0.0.1:9780"  # default address of the SMTP server for released mail
+QUARANTINE_STORE_BYTES: Final = 5 * 1024 * MIB  # default for all messages on one host
+QUARANTINE_ALARM_SHARE: Final = 0.9  # of that: the alarm comes before mail has to wait
+QUARANTINE_RESERVE_BYTES: Final = 256 * MIB  # of the disk stay free: spam must not stop the log
+QUARANTINE_CAPTURE_SECONDS: Final = 10.0  # outlasts an election; Postfix's retry would take five minutes
 
 # --- alarms
 ALARMS: Final = 128  # in one report, and in the ledger

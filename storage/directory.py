@@ -12,6 +12,7 @@
     before.json    what existed before, for the destruction of the cluster
     events.log     see docs/reference/events.md
     maillog/       see docs/logs-and-events.md
+    quarantine/    held messages; see docs/quarantine.md
     web/           the web server's certificate and secret; see docs/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
@@ -82,6 +83,7 @@ class DataDirectory:
         self.local = path / "local"
         self.events = path / EVENTS
         self.maillog = path / "maillog"
+        self.quarantine = path / "quarantine"
         self.control_socket = path / "control.sock"
         self._lock = lock
         self._updating = threading.Lock()

@@ -50,7 +50,7 @@ from raftcluster.volumes import SYSTEM_NAMES
 
 FORMER: Final = "former"
 _STAYING: Final = frozenset(
-    ["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "maillog", "web", *SYSTEM_NAMES]
+    ["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "maillog", "quarantine", "web", *SYSTEM_NAMES]
 )
 """These belong to the host and not to the member, as the event log does."""
 

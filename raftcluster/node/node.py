@@ -131,6 +131,12 @@ class NodeSettings(TypedDict, total=False):
     """A shell command that one member runs when an alarm begins or ends; see docs/alarms.md."""
     nameservers: str | Sequence[str] | None
     """For SPF and DNSBLs: `ADDRESS[:PORT]` of each server, `system` or `none`. By default $RAFTCLUSTER_NAMESERVERS, or `system`."""
+    quarantine: str | tuple[str, int] | None
+    """The loopback address at which the node takes mail for its own quarantine by LMTP; see docs/quarantine.md."""
+    release: str | tuple[str, int]
+    """The SMTP server that gets released mail."""
+    quarantine_size: int
+    """The limit of held messages on this host, in bytes."""
 
 
 class Node:
@@ -171,6 +177,9 @@ class Node:
         nft: Nft | None = None,
         alarm_command: str | None = None,
         nameservers: str | Sequence[str] | None = None,
+        quarantine: str | tuple[str, int] | None = None,
+        release: str | tuple[str, int] = limits.QUARANTINE_RELEASE,
+        quarantine_size: int = limits.QUARANTINE_STORE_BYTES,
     ) -> None:
         """Build the node part by part and start it; does not wait for a leader. See `open` for the arguments and errors.
 
@@ -281,6 +290,16 @@ class Node:
                 call_soon=host.call_soon,
             )
 
+            # If asked for, the node keeps quarantined messages itself.
+            self.keeper = None
+            if quarantine is not None:
+                from raftcluster.quarantine.keeper import Keeper  # smtplib takes long to import.
+
+                self.keeper = Keeper(
+                    self.quarantine, self.maillog, directory.quarantine, quarantine_size, quarantine, release
+                )
+                self._undo.callback(self.keeper.close)
+
             # The auditor turns changes of the tables and of leadership into events.
             self._auditor = Auditor(host, directory, self._recorder, self._leadership, mesh.label)
             host.on_role(self._auditor.wake)
@@ -389,7 +408,7 @@ class Node:
             self._lab = LabSetting(self.greylist, facts)
             self._start(Arbiter(host, mesh, facts), self.backups, self._lab, self.objects)
 
-            self._start(self.disk, self._monitor)
+            self._start(self.disk, self._monitor, self.keeper and self.keeper.receiver)
 
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):
@@ -746,6 +765,8 @@ class Node:
             self._machines.watch.troubles,
         ):
             alarms |= troubles()
+        if self.keeper is not None:
+            alarms |= self.keeper.troubles()
         if not self.is_arbiter:
             alarms |= self.greylist.troubles()
         return alarms if self._firewall is None else alarms | self._firewall.troubles()

@@ -321,6 +321,7 @@ class RemoteQuarantine(ApiPart):
 
     list, alist = call("quarantine.list", Quarantine.list)
     show, ashow = call("quarantine.show", Quarantine.show)
+    headers, aheaders = call("quarantine.headers", Quarantine.headers)
     release, arelease = call("quarantine.release", Quarantine.release, repeatable=False)
     discard, adiscard = call("quarantine.discard", Quarantine.discard)
     usage, ausage = call("quarantine.usage", Quarantine.usage)

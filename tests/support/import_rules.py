@@ -42,10 +42,11 @@ PACKAGES = {
     "apis": "machines",
     "objects": "apis",
     "records": "apis consensus greylist machines storage transport",
+    "quarantine": "apis machines records storage transport",
     "membership": "records storage transport",
     "hosts": "storage transport",
     "lifecycle": "apis consensus hosts machines membership records storage transport",
-    "node": "apis consensus greylist hosts lifecycle machines membership objects records storage transport",
+    "node": "apis consensus greylist hosts lifecycle machines membership objects quarantine records storage transport",
     "server": "apis greylist lifecycle machines node objects records transport",
     "testing": "consensus lifecycle machines membership node objects records server transport",
 }
@@ -74,6 +75,7 @@ IMPORTERS = "raftcluster.greylist.predecessors."
 """No check of mail uses them."""
 
 OWNERS = {
+    "aiosmtpd": "raftcluster.quarantine.receiver",
     "click": "raftcluster.cli.",
     "dns": "raftcluster.hosts.discovery.dns_records",
     "cryptography": "raftcluster.transport.certificates",

@@ -25,6 +25,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -32,6 +33,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from raftcluster import limits
 from raftcluster.aio import twin
+from raftcluster.apis.quarantine.headers import read_headers
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.host import Consistency, Host
@@ -82,7 +84,7 @@ class MessageSummary(NamedTuple):
     node: str
     sender: bytes
     first: bytes
-    """The first recipient's address."""
+    """The first recipient's address; in a search, of the first one that was found."""
     recipients: int
     delivered: int
     """The number of recipients that have it."""
@@ -199,16 +201,29 @@ class Quarantine:
     acapture = twin(capture)
 
     def list(
-        self, after: str = "", limit: int = limits.QUARANTINE_PAGE, *, consistency: Consistency = "local"
+        self,
+        after: str = "",
+        limit: int = limits.QUARANTINE_PAGE,
+        *,
+        sender: str = "",
+        recipient: str = "",
+        address: str = "",
+        since: float = 0.0,
+        consistency: Consistency = "local",
     ) -> Listing:
-        """A page of at most `limit` messages after the id `after`."""
+        """A page of at most `limit` messages after the id `after`.
+
+        `sender`, `recipient` (also the original one) and `address` (either) search for a part of an address, in any case; `since` is
+        in seconds since the epoch. A page of a search may be empty before the end.
+        """
         start, limit = _ident(after) if after else b"", max(1, min(limit, limits.QUARANTINE_PAGE))
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
             return read_page(tables, now, start, limit, limits.QUARANTINE_PAGE_BYTES)
 
         found, last = self._host.query(NAME, read, consistency=consistency)
-        return Listing([_summary(each) for each in found], last.hex())
+        summaries = (_summary(each, sender, recipient, address) for each in found if each.captured >= since * 1000)
+        return Listing([each for each in summaries if each], last.hex())
 
     alist = twin(list)  # noqa: A003
 
@@ -241,6 +256,15 @@ class Quarantine:
 
     ashow = twin(show)
 
+    def headers(self, id: str) -> Sequence[tuple[str, str]]:
+        """The names and values of the message's header, decoded. Its sender wrote them: escape them. Raises as `release` does."""
+        if self._open is None:
+            raise self._not_attached()
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
+        return read_headers(_read_body(self._open, message.content))
+
+    aheaders = twin(headers)
+
     def usage(self, *, consistency: Consistency = "local") -> dict[str, int]:
         """The number of messages, the bytes of their envelopes, and the limits of both."""
         messages, size = self._host.query(NAME, lambda tables, _: read_usage(tables), consistency=consistency)
@@ -268,11 +292,7 @@ class Quarantine:
         unknown: the claim or the delivery.
         """
         if self._open is None or self._deliver is None:
-            raise Rejected(
-                "nothing is attached here that reads or delivers messages",
-                subject=self._host.name,
-                remedy="release at a node of the product, which has called `quarantine.attach`",
-            )
+            raise self._not_attached()
         ident = _ident(id)
 
         def read(tables: ReadTables, now: int) -> HeldMessage:
@@ -288,9 +308,9 @@ class Quarantine:
         try:
             said = self._deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
         except DeliveryFailed as error:
-            self._finish([ident, number, token, False, _cut(error.message), author, self._host.name], end)
+            self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
             raise
-        if not self._finish([ident, number, token, True, _cut(said), author, self._host.name], end):
+        if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
             log.warning("message %s, recipient %d: delivered here, and by another claim as well", id, number)
         release = self._host.query(
             NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), number)
@@ -308,6 +328,13 @@ class Quarantine:
     def close(self) -> None:
         """Stop proposing outcomes. Idempotent; `Node.close` does it."""
         self._closed.set()
+
+    def _not_attached(self) -> Rejected:
+        return Rejected(
+            "nothing is attached here that reads or delivers messages",
+            subject=self._host.name,
+            remedy="use a node that runs with `serve --quarantine`, or whose program has called `quarantine.attach`",
+        )
 
     def _check_seal(self, message: HeldMessage) -> None:
         if not message.content.is_sealed(message.seal, self._keys):
@@ -386,25 +413,41 @@ def _ident(id: str) -> bytes:
     return ident
 
 
-def _cut(text: str) -> str:
+def cut(text: str) -> str:
+    """The text as far as it fits a `reason` or a `detail`."""
     return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
 
 
-def _summary(message: HeldMessage) -> MessageSummary:
+def _summary(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
+    """None for a message that the search does not find."""
     content, envelope = message.content, message.envelope
     recipients = envelope.recipients
+    wanted = (recipient, "" if _has(envelope.sender, address) else address)
+    first = next((each for each in recipients if all(_is_for(each, part) for part in wanted)), None)
+    if first is None or not _has(envelope.sender, sender):
+        return None
     return MessageSummary(
         content.id.hex(),
         message.captured,
         message.expires,
         content.node,
         envelope.sender,
-        recipients[0].address,
+        first.address,
         len(recipients),
         message.delivered,
         content.size,
         content.reason,
     )
+
+
+def _is_for(recipient: Recipient, part: str) -> bool:
+    xtext = recipient.orcpt.partition(";")[2].encode()
+    original = re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
+    return _has(recipient.address, part) or _has(original, part)
+
+
+def _has(address: bytes, part: str) -> bool:
+    return part.casefold() in address.decode("utf-8", "backslashreplace").casefold()
 
 
 def _recipient_state(recipient: Recipient, release: Release) -> RecipientState:

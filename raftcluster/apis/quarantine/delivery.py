@@ -24,7 +24,7 @@ from raftcluster.errors import OutcomeUnknown
 from raftcluster.machines.quarantine.envelope import Envelope, Recipient
 from raftcluster.machines.quarantine.machine import DeliveryFailed
 
-_BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
+BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _DOT: Final = re.compile(rb"(?m)^\.")
 _BLOCK: Final = 256 * 1024
 _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
@@ -40,7 +40,7 @@ class SmtpDelivery:
 
     def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
         """Deliver the message and return the server's answer: see `Deliver`."""
-        if found := _BARE.search(message):
+        if found := BARE.search(message):
             raise DeliveryFailed(
                 f"the message has a line that does not end in CRLF, at byte {found.start()}",
                 subject="message",

@@ -43,7 +43,7 @@ log = logging.getLogger("raftcluster.artefact")
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
 PACKAGE: Final = "raftcluster"
-EXTRAS: Final = "cli,web"
+EXTRAS: Final = "cli,quarantine,web"
 SECONDS: Final = 600.0
 EPOCH: Final = "315532800"
 """The time stamp in wheels: the earliest that a zip file can hold."""

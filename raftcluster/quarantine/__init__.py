@@ -1,0 +1,1 @@
+"""The quarantine of `serve --quarantine`. Begin with `keeper`: it holds what the `receiver` takes from Postfix, in the `store`."""

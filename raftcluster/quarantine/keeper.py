@@ -1,0 +1,159 @@
+"""The keeper: holds messages for `node.quarantine`, and hands released ones back to Postfix.
+
+A message is written to the store, then captured, and only then acknowledged. If the answer is lost, Postfix sends the same bytes
+again, perhaps days later. Their fingerprint finds the file, and so the ident, under which a repeated capture changes nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import smtplib
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from raftcluster import codec, limits
+from raftcluster.apis.quarantine.api import Quarantine, cut
+from raftcluster.apis.quarantine.delivery import SmtpDelivery
+from raftcluster.apis.quarantine.headers import read_headers
+from raftcluster.arguments import invalid, to_address
+from raftcluster.errors import Refusal, Unavailable
+from raftcluster.machines.quarantine.envelope import Envelope
+from raftcluster.machines.quarantine.machine import QuarantineFull, UnknownMessage
+from raftcluster.quarantine.store import FINGERPRINT_DIGITS, MessageStore
+from raftcluster.records.maillog.api import MailLog
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+
+KEY: Final = b"raftcluster serve --quarantine: no secret"
+"""With a fixed key the seal is a checksum."""
+HELO: Final = "quarantine.raftcluster.invalid"
+"""The name under which released mail is sent, and by which it is recognized if it comes back."""
+_CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]")
+"""HELO name, host name and address in the `Received:` line that Postfix has added."""
+
+
+class Keeper:
+    """Attaches a store and a delivery to `quarantine`, and owns the receiver. Thread: any."""
+
+    def __init__(
+        self,
+        quarantine: Quarantine,
+        maillog: MailLog,
+        folder: Path,
+        size: int,
+        listen: str | Address,
+        release: str | Address,
+    ) -> None:
+        """Listen at `listen`; the caller starts `receiver`. Raises `Rejected`, `Refusal` and the errors of the storage."""
+        try:
+            from raftcluster.quarantine.receiver import Receiver
+        except ModuleNotFoundError as error:
+            remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[quarantine]'"
+            raise Refusal(f"the quarantine needs {error.name}", subject="quarantine", remedy=remedy) from error
+        listen, release = to_address(listen, "quarantine"), to_address(release, "release")
+        if release == listen:
+            raise invalid(
+                "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
+            )
+        self.store = MessageStore(folder, size)
+        self.fetch: Callable[[str], object] = lambda ident: None
+        """Brings a message that the store lacks from another member."""
+        self._quarantine, self._maillog, self._release = quarantine, maillog, release
+        self._naming = threading.Lock()
+        self._full = self._loop = ""
+        quarantine.attach(KEY, self._open, SmtpDelivery(self._connect))
+        self.receiver = Receiver(listen, self.hold)
+
+    def close(self) -> None:
+        """Stop receiving. Idempotent."""
+        self.receiver.close()
+
+    def hold(self, envelope: Envelope, message: bytes) -> str:
+        """Hold a message, once however often it is given; its id. Raises what `MessageStore.put` and `capture` raise."""
+        digest, headers = hashlib.sha256(message).digest(), read_headers(message)
+        first = {name.lower(): value for name, value in reversed(headers)}
+        subject = first.get("subject", "")
+        try:
+            ident = self._put(envelope, digest, message)
+            with suppress(UnknownMessage):
+                return self._quarantine.show(ident).id
+            self._quarantine.capture(
+                envelope,
+                digest=digest,
+                size=len(message),
+                reference=ident,
+                reason=cut(subject),
+                id=ident,
+                deadline=limits.QUARANTINE_CAPTURE_SECONDS,
+            )
+        except QuarantineFull as error:
+            self._full = f"marked mail waits in Postfix's queue: {error}"
+            raise
+        self._full = ""
+        self._report(ident, envelope, first)
+        return ident
+
+    def troubles(self) -> dict[str, str]:
+        """The alarms: code -> text."""
+        full, store = self._full, self.store
+        if not full and store.size >= limits.QUARANTINE_ALARM_SHARE * store.limit:
+            full = (
+                f"the quarantine uses {store.size} of {store.limit} bytes: discard messages, or raise --quarantine-size"
+            )
+        return {code: text for code, text in (("quarantine-full", full), ("quarantine-loop", self._loop)) if text}
+
+    def _put(self, envelope: Envelope, digest: bytes, message: bytes) -> str:
+        *sender, recipients = envelope.values()
+        fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
+        with self._naming:  # A retry can overtake the first attempt.
+            ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
+            self.store.put(ident, message)
+        return ident
+
+    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str]) -> None:
+        received = _CLIENT.match(headers.get("received", ""))
+        helo, name, client = received.groups() if received else ("", "", "")
+        for recipient in envelope.recipients:
+            self._maillog.write(
+                "quarantine",
+                "Held",
+                client=client,
+                client_name=name,
+                helo=helo,
+                sender=envelope.sender,
+                recipient=recipient.address,
+                reason=ident,
+                message_id=headers.get("message-ident", ""),
+                subject=headers.get("subject", ""),
+                source="lmtp",
+            )
+        if helo == HELO and sockets.is_local(client):
+            self._loop = (
+                f"a released message came back and is held again as {ident}: "
+                f"turn the filters off at {sockets.text(self._release)}, then release that one"
+            )
+
+    def _open(self, ident: str) -> BinaryIO:
+        with suppress(FileNotFoundError):
+            return self.store.open(ident)
+        self.fetch(ident)
+        try:
+            return self.store.open(ident)
+        except FileNotFoundError as error:
+            raise Unavailable(
+                "the message is neither on this host nor on a member that answers",
+                subject=ident,
+                remedy="start the node that has captured it (see `raftcluster quarantine show`), and try again",
+            ) from error
+
+    def _connect(self) -> smtplib.SMTP:
+        self._loop = ""
+        try:
+            return smtplib.SMTP(*self._release, local_hostname=HELO, timeout=limits.QUARANTINE_CLAIM_SECONDS / 4)
+        except OSError as error:
+            raise OSError(f"{sockets.text(self._release)} (--release, a service in master.cf): {error}") from error

@@ -1,0 +1,173 @@
+"""The LMTP server (RFC 2033) to which Postfix routes marked mail. It has a thread of its own, and waits for disks on others.
+
+It announces DSN, SMTPUTF8 and 8BITMIME: otherwise Postfix sends notices and bounces to senders, who are often forged. For the same
+reason only what can never be held gets 5xx. aiosmtpd refuses the parameters of DSN and rewrites addresses, so MAIL and RCPT are ours.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import re
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, AnyStr, Final
+
+from aiosmtpd.lmtp import LMTP
+
+from raftcluster import codec, limits
+from raftcluster.apis.quarantine.delivery import BARE
+from raftcluster.background import Background
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.machines.quarantine.envelope import Envelope
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+
+log = logging.getLogger("raftcluster.quarantine")
+
+Hold = Callable[[Envelope, bytes], str]
+"""Holds a message and returns its id."""
+_ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
+_LINE_BYTES: Final = 4 * limits.KIB
+"""Of a command: it holds the longest address with all parameters."""
+
+
+class Receiver(Background):
+    """Listens from its creation on, and answers from `start` on. Raises `Rejected`, `AddressInUse`, `MissingPrivilege`."""
+
+    def __init__(self, address: Address, hold: Hold) -> None:
+        super().__init__("lmtp")
+        self._listener = sockets.listen(address)
+        self.address = sockets.bound(self._listener)
+        if not ipaddress.ip_address(self.address[0]).is_loopback:
+            self._listener.close()
+            text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
+            raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
+        self._hold = hold
+        self._loop, self._stop = asyncio.new_event_loop(), asyncio.Event()
+
+    def close(self) -> None:
+        """Close all connections, and wait for the captures that have begun. Idempotent."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._stop.set)
+            super().close()
+            self._loop.close()
+            self._listener.close()
+
+    def _run(self) -> None:
+        self._loop.run_until_complete(self._serve())
+
+    async def _serve(self) -> None:
+        server = await self._loop.create_server(lambda: _Connection(self._hold, self._loop), sock=self._listener)
+        await self._stop.wait()
+        server.close()
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.sleep(0)  # A connection's task closes it when cancelled, but only once it has begun.
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        await self._loop.shutdown_default_executor()
+
+
+class _Connection(LMTP):
+    """One connection of Postfix. aiosmtpd's `envelope` only tracks the order of commands."""
+
+    line_length_limit = limits.QUARANTINE_MESSAGE_BYTES
+
+    def __init__(self, hold: Hold, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(
+            _Handler(),
+            data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
+            enable_SMTPUTF8=True,
+            hostname="localhost",
+            ident="raftcluster quarantine",
+            loop=loop,
+        )
+        self.command_size_limits = defaultdict(lambda: _LINE_BYTES)
+        self.hold, self.held = hold, Envelope("")
+        self._bytes, self._replies = 0, 1
+
+    async def push(self, status: AnyStr) -> None:
+        """Send a reply; the one to a message once for each recipient, in one piece."""
+        reply = status.encode() if isinstance(status, str) else status
+        replies, self._replies = self._replies, len(self.held.recipients) if reply.startswith(b"354") else 1
+        await super().push(b"\r\n".join([reply] * replies))
+
+    async def smtp_MAIL(self, arg: str | None) -> None:  # noqa: N802
+        if not await self.check_helo_needed("LHLO"):
+            await self.push(self._answer(self._mail, "FROM", arg, "5.1.7"))
+
+    async def smtp_RCPT(self, arg: str | None) -> None:  # noqa: N802
+        await self.push(self._answer(self._rcpt, "TO", arg, "5.1.3"))
+
+    def _answer(self, command: Callable[[str, dict[str, str]], str], word: str, arg: str | None, status: str) -> str:
+        found = _ARGUMENT.fullmatch(arg or "")
+        if found is None or found[1].upper() != word:
+            return f"501 5.5.4 the syntax is {word}:<address>"
+        pairs = (each.partition("=") for each in found[3].split(" "))
+        try:
+            return command(found[2], {name.upper(): value for name, _, value in pairs})
+        except Rejected as error:
+            return _refusal(f"553 {status}", error.message)
+
+    def _mail(self, sender: str, given: dict[str, str]) -> str:
+        assert self.envelope is not None
+        if self.envelope.mail_from:
+            return "503 5.5.1 MAIL was given before"
+        ret, envid = (_valid(lambda **one: Envelope("", **one), name, given) for name in ("ret", "envid"))
+        self.held = Envelope(sender, ret=ret, envid=envid, smtputf8="SMTPUTF8" in given)
+        self.envelope.mail_from, self._bytes = sender or "<>", 0
+        return "250 2.1.0 Ok"
+
+    def _rcpt(self, address: str, given: dict[str, str]) -> str:
+        assert self.envelope is not None
+        if not self.envelope.mail_from:
+            return "503 5.5.1 MAIL comes first"
+        is_large = self._bytes > limits.QUARANTINE_ENVELOPE_BYTES - 2 * _LINE_BYTES
+        if is_large or len(self.envelope.rcpt_tos) >= limits.QUARANTINE_RECIPIENTS:
+            return "452 4.5.3 too many recipients for one transaction"
+        orcpt, notify = (
+            _valid(lambda **one: Envelope("").rcpt("a", **one), name, given) for name in ("orcpt", "notify")
+        )
+        self.held.rcpt(address, orcpt=orcpt, notify=notify)
+        self._bytes += len(codec.pack(list(self.held.recipients[-1])))
+        self.envelope.rcpt_tos.append(address)
+        return "250 2.1.5 Ok"
+
+
+class _Handler:
+    """aiosmtpd's hooks."""
+
+    async def handle_EHLO(  # noqa: N802
+        self, connection: _Connection, session: Any, envelope: Any, name: str, replies: list[str]
+    ) -> list[str]:
+        session.host_name = name
+        return [*replies[:-1], "250-ENHANCEDSTATUSCODES", "250 DSN"]
+
+    async def handle_DATA(self, connection: _Connection, session: Any, envelope: Any) -> str:  # noqa: N802
+        # SMTP cannot carry a bare CR or LF, so such a message could never be released. Postfix replaces them likewise.
+        ident = await asyncio.to_thread(
+            lambda: connection.hold(connection.held, BARE.sub(b" ", envelope.content) or b"\r\n")
+        )
+        return f"250 2.0.0 held as {ident}"
+
+    async def handle_exception(self, error: Exception) -> str:
+        if not isinstance(error, RaftclusterError):
+            log.error("a message was not held", exc_info=error)
+        return _refusal("451 4.3.0", str(error))
+
+
+def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> str:
+    """A parameter of DSN; empty if it is malformed, which is no reason to bounce a message."""
+    with suppress(Rejected):
+        check(**{name: (value := given.get(name.upper(), ""))})
+        return value
+    return ""
+
+
+def _refusal(code: str, text: str) -> str:
+    reply = f"{code} {text.encode('unicode_escape').decode():.400}"
+    log.warning("not held: %s", reply)
+    return reply
