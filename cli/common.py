@@ -82,7 +82,7 @@ class Commands(click.Group):
 
 def fail(error: RaftclusterError) -> None:
     """Print the error on one line and exit with its code."""
-    click.echo(f"error: {' '.join(str(error).split())}", err=True)
+    click.echo(f"error: {output.text(' '.join(str(error).split()))}", err=True)
     click.get_current_context().exit(error.exit_code)
 
 

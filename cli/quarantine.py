@@ -1,13 +1,15 @@
-"""`raftcluster quarantine`: messages that the embedding program holds back."""
+"""`raftcluster quarantine`: messages that are held back."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, pages
+from raftcluster.cli.common import Commands, Duration, Since, author, control, pages
+from raftcluster.errors import OutcomeUnknown
 
 
 @click.group(cls=Commands)
@@ -19,9 +21,13 @@ def quarantine() -> None:
 
 
 @quarantine.command("list")
-def list_() -> None:
+@click.option("--sender", help="Only senders that contain this text.")
+@click.option("--recipient", help="Likewise for any recipient, also before aliases were expanded.")
+@click.option("--since", type=Since(), help="Begin at this age or local time: 30m, 7d, 2026-11-24.", show_default="all")
+def list_(**search: Any) -> None:
     """List the messages in the order in which they were captured."""
-    output.result([_readable(each) for each in pages(control().quarantine.list, "messages")], _show_messages)
+    fetch = partial(control().quarantine.list, **{name: value for name, value in search.items() if value})
+    output.result([_readable(each) for each in pages(fetch, "messages")], _show_messages)
 
 
 def _show_messages(found: list[dict[str, Any]]) -> None:
@@ -31,15 +37,19 @@ def _show_messages(found: list[dict[str, Any]]) -> None:
 
 @quarantine.command()
 @click.argument("id")
-def show(id: str) -> None:
+@click.option("--headers", is_flag=True, help="Also show the message's header.")
+def show(id: str, headers: bool) -> None:
     """Show envelope and recipients of the message ID."""
-    output.result(_readable(control().quarantine.show(id)), _show_message)
+    found = _readable(control().quarantine.show(id))
+    output.result({**found, "headers": control().quarantine.headers(id)} if headers else found, _show_message)
 
 
 def _show_message(found: dict[str, Any]) -> None:
-    columns = ("number", "address", "state", "node", "author", "claims", "deliveries", "detail")
-    output.facts({name: value for name, value in found.items() if name != "recipients"})
+    columns = ("number", "address", "state", "node", "author", "claims", "deliveries", "orcpt", "detail")
+    output.facts({name: value for name, value in found.items() if name not in ("recipients", "headers")})
     output.records(*columns)(found["recipients"])
+    if "headers" in found:
+        click.echo("\n".join(["", *(output.text(f"{name}: {value}") for name, value in found["headers"])]))
 
 
 @quarantine.command()
@@ -53,14 +63,19 @@ def release(id: str, number: int, claim: float) -> None:
 
     `show` lists the numbers. The message is delivered once, even if several operators release it at the same time.
     """
-    done = _readable(control().quarantine.release(id, number, author=author(), claim=claim))
+    try:
+        done = _readable(control().quarantine.release(id, number, author=author(), claim=claim))
+    except OutcomeUnknown as error:
+        if error.subject not in (id, "smtp"):  # Those two have advice of their own.
+            error.remedy = f"see `raftcluster quarantine show {id}` before you release it again"
+        raise
     output.result(done, f"delivered to {output.text(done['address'])}: {output.text(done['detail'])}")
 
 
 @quarantine.command()
 @click.argument("id")
 def discard(id: str) -> None:
-    """Delete the message ID for good, on all nodes."""
+    """Delete the message ID for good, on all nodes. Its files are removed an hour later."""
     existed = control().quarantine.discard(id, author=author())
     output.result({"id": id, "was_there": existed}, "discarded" if existed else "there is no such message")
 

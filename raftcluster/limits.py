@@ -293,6 +293,7 @@ QUARANTINE_MAX_SECONDS: Final = 365 * 86_400.0
 QUARANTINE_KEY_BYTES: Final = 32  # as long as the digest (RFC 2104, 3)
 QUARANTINE_CLAIM_SECONDS: Final = 120.0  # for one delivery; after a crash another node may try only then
 QUARANTINE_REPLY_SECONDS: Final = 600.0  # after the final dot (RFC 5321, 4.5.3.2.6): giving up makes duplicates
+QUARANTINE_READ_SECONDS: Final = 60.0  # for a message, before its claim; the command line gives up after 120
 QUARANTINE_CLAIM_MAX_SECONDS: Final = 3_600.0
 QUARANTINE_PAGE: Final = 100  # messages of a list; together they fit a frame
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB

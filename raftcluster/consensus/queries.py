@@ -75,7 +75,8 @@ class Queries:
         leader = engine.leader
         self._number += 1
         if leader is None or not self._send(leader, {"type": "read_index", "number": self._number}):
-            fail(Unavailable("no leader is known", subject="cluster", remedy="ask again"))
+            remedy = "ask again; if that lasts, there is no quorum: start a majority of the members"
+            fail(Unavailable("no leader is known", subject="cluster", remedy=remedy))
             return None
         self._requests[leader, self._number] = query
         return query

@@ -1,7 +1,7 @@
-"""The cluster's audit log: changes of configuration, greylist, members and certificates, merged by time.
+"""The cluster's audit log: changes of configuration, greylist, quarantine, members and certificates, merged by time.
 
 Each state machine keeps its latest changes, with author, time, origin and reason. Older ones are in the nodes' event logs
-(`config-changed`, `greylist-...`, `cluster-changed`).
+(`config-changed`, `greylist-...`, `quarantine-...`, `cluster-changed`).
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from raftcluster.machines import trail
 from raftcluster.machines.greylist.lists.machine import ListChange, read_revision
 from raftcluster.machines.greylist.lists.machine import read_changes as read_list_changes
 from raftcluster.machines.greylist.machine import RecordsAct, read_acts, read_settings_history
+from raftcluster.machines.quarantine.machine import QuarantineAct
+from raftcluster.machines.quarantine.machine import read_acts as read_quarantine_acts
 from raftcluster.membership.audit_trail import read_newest
 
 KEYS = 20
@@ -32,9 +34,9 @@ class Audited:
     time: int
     """Cluster time, milliseconds."""
     log: str
-    """`config`, `greylist` (settings), `lists`, `records` (forgotten or imported ones) or `cluster`."""
+    """`config`, `greylist` (settings), `lists`, `records` (forgotten or imported ones), `quarantine` or `cluster`."""
     number: int
-    """The revision; for `records` and `cluster`, the number of the change."""
+    """The revision; for `records`, `quarantine` and `cluster`, the number of the change."""
     action: str
     subject: str
     author: str
@@ -45,7 +47,7 @@ class Audited:
 
 def read_audit(host: Host, limit: int) -> list[Audited]:
     """The newest `limit` changes that this node has applied, newest first. Thread: any. Raises `Unavailable`."""
-    logs = (_cluster, _config, _greylist, _lists, _records)
+    logs = (_cluster, _config, _greylist, _lists, _records, _quarantine)
     rows = merge(*(each(host, limit) for each in logs), key=attrgetter("time"), reverse=True)
     return list(islice(rows, limit))
 
@@ -89,3 +91,13 @@ def _records(host: Host, limit: int) -> Iterator[Audited]:
 
     for each in reversed(host.query("greylist", read)):
         yield Audited(each.time, "records", each.number, each.what, each.detail, each.author, each.node, each.reason)
+
+
+def _quarantine(host: Host, limit: int) -> Iterator[Audited]:
+    def read(tables: ReadTables, now: int) -> list[QuarantineAct]:
+        return read_quarantine_acts(tables, max(0, trail.read_newest(tables) - limit), limit)
+
+    for each in reversed(host.query("quarantine", read)):
+        to = f" to {each.address.decode('utf-8', 'backslashreplace')}" if each.recipient else ""
+        subject = each.message.hex() + to
+        yield Audited(each.time, "quarantine", each.number, each.what, subject, each.author, each.node, each.detail)

@@ -302,7 +302,11 @@ class Quarantine:
 
         message = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
         self._check_seal(message)
+        begin = _boot_seconds()
         recipient, body = message.envelope.recipients[number - 1], _read_body(self._open, message.content)
+        if (seconds := _boot_seconds() - begin) > limits.QUARANTINE_READ_SECONDS:
+            text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
+            raise Unavailable(text, subject=id, remedy="see to its store, and release it again")
         end = _boot_seconds() + claim * limits.LEASE_BELIEF  # before another node can claim it: see DESIGN.md
         token = self._claim([ident, number, self._host.id, self._host.name, author, milliseconds(claim)], deadline)
         try:
