@@ -203,9 +203,7 @@ CEF_KEYS: Final = {
     "cat": CefKey("`category`", lambda entry, _: entry.category),
     "reason": CefKey("`reason`", lambda entry, _: entry.reason),
     "msg": CefKey("`subject`", lambda entry, _: entry.subject),
-    "flexString1": CefKey(
-        "as `cs5`, for rules written for version 0.1", lambda entry, _: entry.message_id, "Message-ID"
-    ),
+    "flexString1": CefKey("as `cs5`", lambda entry, _: entry.message_id, "Message-ID"),
     "dhost": CefKey("the node's name", lambda _, device: device.node),
     "deviceExternalId": CefKey("the node's id", lambda _, device: device.node_id),
     "sourceServiceName": CefKey("`source`", lambda entry, _: entry.source),
