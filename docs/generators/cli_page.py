@@ -42,7 +42,7 @@ def page(main: click.Command) -> str:
     shared = {names: text for (names, text), count in reversed(uses.most_common()) if count > 1}
     parts = [HEADER]
     for context, path, options in found:
-        common = [f"[{names.split()[0]}]" for names, text in options if shared.get(names) == text]
+        common = [f"[{names}]" for names, text in options if shared.get(names) == text]
         arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
         level = "##" if path.count(" ") < 2 else "###"
         parts.append(f"{level} {path.removeprefix('raftcluster ')}\n")

@@ -31,20 +31,16 @@ HEADER = """# Logs and events
 `logs` and `events` also work while the node is stopped. With `--json` they print one object per line. The mail log is neither
 replicated nor backed up, and is deleted with the data directory.
 
-Commands read and print local time (`TZ`), and print its zone. They take `18:30`, `yesterday`, `2026-12-19 18:30`, and times with an
-offset or `UTC`.
+Commands read and print local time (`TZ`). They take `18:30`, `yesterday`, `2026-12-19 18:30`, and times with an offset or `UTC`.
 
 ## Mail log
 
 ```
 mx1# raftcluster logs --since 2h --all-nodes
 2026-12-19 01:35:30+01:00  mx1.example.org  -  192.0.2.7  anna@example.net  box@example.org  Rejected  180  new
-2026-12-19 01:35:30+01:00  mx2.example.org  -  192.0.2.8  anna@example.net  box@example.org  Rejected (not verified)  180  early
 ```
 
-The columns are time, node, `helo`, `client`, `sender`, `recipient`, `action`, `seconds_left` and `reason`. `--follow` continues
-with new entries, but not with those of hosts that join meanwhile. `--client`, `--sender` and `--recipient` select entries, with the patterns of
-[list files](greylisting.md#lists-as-files): `--sender example.net --recipient box@`. If a member does not answer, it is named and the exit code is 5. Entries have these fields; empty ones are
+The columns are time, node, `helo`, `client`, `sender`, `recipient`, `action`, `seconds_left` and `reason`. Entries have these fields; empty ones are
 left out:
 
 | field | meaning |
@@ -55,7 +51,7 @@ ACTIONS = """
 |---|---|---|---|---|---|
 """
 SETTINGS = """
-An entry is on the disk within about a second; a crash can cost the entries since then. With less than 64 MiB of free space
+With less than 64 MiB of free space
 nothing is logged. Missing entries are counted in `raftcluster status`. The greylist's setting `privacy` does not apply to the
 mail log.
 
@@ -85,12 +81,10 @@ mx1# raftcluster config set --local local/maillog/export tls://siem.example.org
 | `udp://` | 514 | messages can be lost |
 | `system` | | to the journal or syslog of this host; journald drops messages beyond its `RateLimitBurst` |
 
-All have the facility `mail`. The journal stamps an entry when it arrives: the time of the decision is in `SYSLOG_TIMESTAMP` and
-`RAFTCLUSTER_TIME`, and at the end of a message that is over a minute late, except in postgrey's format.
+The journal stamps an entry when it arrives: the time of the decision is in `RAFTCLUSTER_TIME`.
 
 A receiver that was down gets what it has missed, as long as the log keeps it. The export begins with the entries written after
-it was set. `raftcluster status` shows its state (`connecting`, `connected`, `blocked` by the receiver, or `waiting` to try again), how many entries it is `behind`, and how many were `lost`; it raises an alarm
-when the export has failed for a minute.
+it was set. `raftcluster status` shows how far it is behind, and an alarm when it has failed for a minute.
 
 ```
 <21>1 2026-12-19T00:35:30.636975Z mx1.example.org raftcluster 20031 greylist-rejected [meta sequenceId="1"]
@@ -107,13 +101,7 @@ Values longer than 1,000 bytes are cut, and at 250 bytes if the message would be
 EVENTS = """
 ## Events
 
-```
-mx1# raftcluster events
-2026-12-19 00:32:52 UTC  notice    leader-changed: mx2.example.org leads in term 6
-...
-```
-
-The list of all events, with their ids and fields, is in [reference/events.md](reference/events.md). Each host records what it
+`raftcluster events` prints the [events](reference/events.md). Each host records what it
 sees, in `events.log` and in the journal, or in syslog (facility `daemon`) where there is no journal. In the journal, search by
 id, here for `leader-lost`:
 

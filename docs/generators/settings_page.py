@@ -37,8 +37,6 @@ An embedding product registers its settings with their types; `raftcluster confi
 | `local/a/b` | this node only; never replicated or backed up | `raftcluster config set --local` |
 | `local/maillog/...` | this node's [mail log](../logs-and-events.md#mail-log) | `raftcluster config set --local` |
 
-Greylist settings are not configuration keys: they are validated together.
-
 ## Limits
 
 | limit | applies to |

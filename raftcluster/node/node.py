@@ -774,7 +774,7 @@ class Node:
     astatus, atransfer, await_ready, aclose = twin(status), twin(transfer), twin(wait_ready), twin(close)
 
     def overview(self) -> ClusterOverview:
-        """Each member's own status, its rates of checks, and the waiting senders; docs/monitoring.md has the keys."""
+        """Each member's own status, its rates of checks, and the waiting senders."""
         return self._overview.read()
 
     aoverview = twin(overview)

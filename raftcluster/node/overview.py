@@ -42,7 +42,7 @@ class Overview:
         self._is_started = True
 
     def read(self) -> ClusterOverview:
-        """The overview; docs/monitoring.md has the keys. Waits at most `OVERVIEW_SECONDS` for other members."""
+        """The overview. Waits at most `OVERVIEW_SECONDS` for other members."""
         own, links = self._own(), self._mesh.links()
         status = own["status"]
         able = [peer for peer, link in links.items() if STATUS in link.hello.get("streams", ())]
