@@ -33,6 +33,7 @@ _JSON_START = re.compile(
     rf"|{_GAP}(?:\[{_GAP})+(?:{_QUOTE}|\{{|(?:-?\d+(?:\.\d+)?|true|false|null)\s*(?:,|$)|$)"
 )
 """The start of an object or list, even with comments or wrong quotes; not `[section]`, `[192.0.2.1]:25` or `{name}`."""
+_FILE = re.compile(r"(?:nodes/[^/]+/)?files/")
 _VALUE_LIMIT = f"a value has at most {limits.CONFIG_VALUE_BYTES} bytes"
 
 node_option = click.option(
@@ -56,12 +57,18 @@ class Moment(Time):
         return int(text) if text.isascii() and text.isdigit() else super().convert(value, param, ctx)
 
 
-def _revision(moment: float) -> int:
+def to_revision(moment: float) -> int:
+    """The revision at a `Moment`."""
     return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
 def _text(entry: dict[str, Any] | None) -> str:
-    return "(unset)" if entry is None or entry["deleted"] else output.one_line(entry["value"])
+    return "(unset)" if entry is None or entry["deleted"] else output.one_line(_shown(entry["value"], entry["key"]))
+
+
+def _shown(value: Any, key: str) -> Any:
+    """A shared file by its size, since it is compressed and may be large."""
+    return f"({len(value)} bytes: see `files get`)" if isinstance(value, bytes) and _FILE.match(key) else value
 
 
 @click.group(cls=Commands)
@@ -87,8 +94,8 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
         found = control().config.entry(key) if cluster else control().config.effective(key, node)
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
-    value = found["value"]
-    text = value if isinstance(value, str) else json.dumps(value)
+    value = _shown(found["value"], key)
+    text = value if isinstance(value, str) else output.one_line(value)
     # Without `color`, click drops escape sequences on the way to a file.
     output.result(found, lambda _: click.echo(text, nl=not (raw or text.endswith("\n")), color=True))
 
@@ -209,7 +216,11 @@ def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
 @click.argument("key")
 def history(key: str) -> None:
     """Show all stored versions of KEY."""
-    output.result(control().config.history(key), output.records("revision", "time", "value", "author", "reason"))
+    show = output.records("revision", "time", "value", "author", "reason")
+    output.result(
+        control().config.history(key),
+        lambda found: show([{**each, "value": _shown(each["value"], key)} for each in found]),
+    )
 
 
 @config.command()
@@ -231,7 +242,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 def at(moment: float, prefix: str) -> None:
     """Show the configuration as it was at MOMENT. It is a revision or a local time, PREFIX the beginning of keys."""
     output.result(
-        control().config.at(_revision(moment), prefix),
+        control().config.at(to_revision(moment), prefix),
         lambda found: output.table(
             ("key", "value", "revision"), [[key, _text(each), each["revision"]] for key, each in found.items()]
         ),
@@ -244,9 +255,9 @@ def at(moment: float, prefix: str) -> None:
 @prefix_option
 def diff(first: float, second: float | None, prefix: str) -> None:
     """Show the values that differ between two moments. Each is a revision or a local time; SECOND defaults to now."""
-    until = None if second is None else _revision(second)
+    until = None if second is None else to_revision(second)
     output.result(
-        control().config.diff(_revision(first), until, prefix),
+        control().config.diff(to_revision(first), until, prefix),
         lambda found: output.table(
             ("key", "before", "after"), [[each["key"], _text(each["before"]), _text(each["after"])] for each in found]
         ),
@@ -259,7 +270,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. It is a revision or a local time. All keys change at once."""
-    revision = control().config.rollback(_revision(moment), prefix, reason=reason, author=author())
+    revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
     output.result(
         {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
     )

@@ -16,6 +16,7 @@ from raftcluster.cli.common import DIRECTORY, Command, Commands
 from raftcluster.cli.config import config
 from raftcluster.cli.destroy import destroy
 from raftcluster.cli.discovery import add, discover, preflight
+from raftcluster.cli.files import files
 from raftcluster.cli.greylist import greylist
 from raftcluster.cli.health import health
 from raftcluster.cli.installation import artefact, push, setup
@@ -113,7 +114,7 @@ def completion(shell: str) -> None:
 
 _SECTIONS = {
     "Cluster": (init, serve, status, health, web, invite, join, rejoin, members, tokens, transfer, certs, verify),
-    "Mail": (greylist, config, logs, quarantine),
+    "Mail": (greylist, files, config, logs, quarantine),
     "Records and jobs": (events, audit, notifications, lease),
     "Installation over SSH": (setup, push, preflight, discover, add, artefact),
     "Backup and end": (backup, restore, recover, destroy),

@@ -52,6 +52,7 @@ class _WithVariables(click.Command):
     metavar="[HOST:PORT]",
     help=f"Serve the status page, /metrics, /live and /ready over HTTPS; without an address at {WEB}.",
 )
+@click.option("--files", type=click.Path(), metavar="DIR", help="Folder to which the tables of `files` are written.")
 @click.option(
     "--quarantine", type=Address(), help="Loopback address at which to take marked mail from Postfix, by LMTP."
 )

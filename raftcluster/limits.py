@@ -250,6 +250,16 @@ TRANSACTION_ITEMS: Final = 2 * CONFIG_VALUE_ITEMS  # of all values
 HISTORY_REVISIONS: Final = 1_000  # kept per configuration key
 HISTORY_BYTES: Final = 16 * MIB  # of them, which bounds what is read between two log entries
 
+# --- shared files
+FILE_BYTES: Final = 32 * MIB  # of a file's text
+FILE_PACKED_BYTES: Final = CONFIG_VALUE_BYTES - 8  # compressed: a value, less the header of its bytes
+FILES: Final = 256
+FILES_BYTES: Final = 16 * MIB  # of all, compressed: a change makes each node read them between two log entries
+FILES_COMPARE_SECONDS: Final = 60.0  # after which an edit on a host is undone
+FILES_WAIT_SECONDS: Final = 10.0  # for the hosts' results of a change
+FILES_POLL_SECONDS: Final = 0.1  # between two questions for them
+POSTMAP_SECONDS: Final = 60.0  # ten times what the largest table takes
+
 # --- replicated objects; but for pages and upkeep, these are part of what is replicated
 OBJECT_ROW_BYTES: Final = 256 * KIB
 OBJECT_CHANGES: Final = 10_000  # kept of a watched table, for readers that trail

@@ -91,10 +91,22 @@ class WebStatus(TypedDict):
     fingerprint: str
 
 
+class FilesStatus(TypedDict):
+    """The folder of shared files, as it was left at a `revision` of the configuration."""
+
+    folder: str
+    revision: int
+    problems: dict[str, str]
+    """By the names of the files that are not the cluster's."""
+    left_over: list[str]
+    """Files that are no longer shared."""
+
+
 class OptionalStatus(TypedDict, total=False):
-    """The firewall, and the servers of a `Service`. `policy` and `workers` have a counter for each thing that has happened."""
+    """The firewall, shared files, and the servers of a `Service`. `policy` and `workers` have a counter for each thing that has happened."""
 
     firewall: dict[str, Value]
+    files: FilesStatus
     policy: dict[str, Value]
     postfix_line: str | None
     workers: dict[str, Value]

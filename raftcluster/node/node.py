@@ -35,6 +35,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import DataVersion, RaftclusterError, Rejected, Unavailable
 from raftcluster.feature_gate import BY_DEFAULT, FeatureGate
+from raftcluster.files.api import SharedFiles
 from raftcluster.greylist.api import Greylist
 from raftcluster.greylist.lookups.nameservers import Nameservers
 from raftcluster.greylist.verdict import Verdict
@@ -129,6 +130,8 @@ class NodeSettings(TypedDict, total=False):
     nft: Nft | None
     alarm_command: str | None
     """A shell command that one member runs when an alarm begins or ends; see docs/alarms.md."""
+    files: str | os.PathLike[str] | None
+    """The folder to which the shared files are written; see docs/files.md. An arbiter writes none."""
     nameservers: str | Sequence[str] | None
     """For SPF and DNSBLs: `ADDRESS[:PORT]` of each server, `system` or `none`. By default $RAFTCLUSTER_NAMESERVERS, or `system`."""
     quarantine: str | tuple[str, int] | None
@@ -149,6 +152,7 @@ class Node:
     """node.json: the node's identity, where it listens, its cluster."""
     greylist: Greylist
     config: Config
+    files: SharedFiles
     lease: Leases
     notifications: Notifications
     quarantine: Quarantine
@@ -180,6 +184,7 @@ class Node:
         quarantine: str | tuple[str, int] | None = None,
         release: str | tuple[str, int] = limits.QUARANTINE_RELEASE,
         quarantine_size: int = limits.QUARANTINE_STORE_BYTES,
+        files: str | os.PathLike[str] | None = None,
     ) -> None:
         """Build the node part by part and start it; does not wait for a leader. See `open` for the arguments and errors.
 
@@ -267,6 +272,7 @@ class Node:
             local = LocalStore(directory.local)
             self.notifications, self.quarantine = Notifications(host), Quarantine(host)
             self.config = Config(host, local, lambda: {each.node_id for each in self.members.list()})
+            self.files = SharedFiles(self.config, None if self.is_arbiter else files, lambda: self._overview.read())
             self.lease = Leases(host)
             self.objects = Objects(
                 host, self.query, everything.versions, self.schemas, self._member_names, self._is_leader
@@ -416,6 +422,7 @@ class Node:
             self._undo.callback(self.leaders.close)
             self._undo.callback(self._ending.set)
             self._overview.start()
+            self.files.start()
         except BaseException:
             self._undo.close()
             raise
@@ -745,6 +752,7 @@ class Node:
             "arbiters": sorted(names.get(each, each) for each in arbiters(self.mesh, self.facts)),
             **self._monitor.status(),
             **firewall,
+            **self.files.status(),
             "members": [member_row(each, links.get(each.node_id), own, match.get(each.node_id)) for each in members],
         }
 

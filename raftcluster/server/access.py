@@ -29,7 +29,7 @@ _CHANGE: Final = """
     config.revision_at config.log config.history config.diff config.at config.verify config.schemas config.watch
     config.local.get config.local.keys greylist.explain greylist.configure greylist.renew_exemptions greylist.lists.*
     greylist.records.* greylist.correspondents.add notifications.* quarantine.list quarantine.show quarantine.release
-    quarantine.headers quarantine.discard logs logs.lines audit verify transfer
+    quarantine.headers quarantine.discard files.* logs logs.lines audit verify transfer
 """.split()
 RIGHTS: Final = {"change": (*_READ, *_CHANGE), "read": (*_READ,)}
 """Right -> patterns of its calls, the greater right first."""

@@ -31,6 +31,7 @@ from raftcluster.server.call_table import Call, register
 from raftcluster.server.calls import ApiPart, call, declared, stream
 from raftcluster.server.node_client import ANSWER_SECONDS
 from raftcluster.server.node_connection import NodeConnection
+from raftcluster.server.remote_files import RemoteFiles
 from raftcluster.server.remote_logs import LogCursor
 from raftcluster.server.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.server.web import tokens as web_tokens
@@ -228,7 +229,7 @@ class Client(NodeApi):
         super().__init__(path, timeout)
         self.lease = RemoteLeases(self)
         self.members, self.tokens = RemoteMembers(self), RemoteTokens(self)
-        self.backups = RemoteBackups(self)
+        self.backups, self.files = RemoteBackups(self), RemoteFiles(self)
         self.certs, self.teardown = RemoteCerts(self), RemoteTeardown(self)
 
     @declared("audit")

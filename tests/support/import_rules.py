@@ -41,13 +41,14 @@ PACKAGES = {
     "greylist": "machines",
     "apis": "machines",
     "objects": "apis",
+    "files": "apis machines storage",
     "records": "apis consensus greylist machines storage transport",
     "quarantine": "apis machines records storage transport",
     "membership": "records storage transport",
     "hosts": "storage transport",
     "lifecycle": "apis consensus hosts machines membership records storage transport",
-    "node": "apis consensus greylist hosts lifecycle machines membership objects quarantine records storage transport",
-    "server": "apis greylist lifecycle machines node objects records transport",
+    "node": "apis consensus files greylist hosts lifecycle machines membership objects quarantine records storage transport",
+    "server": "apis files greylist lifecycle machines node objects records transport",
     "testing": "consensus lifecycle machines membership node objects records server transport",
 }
 """From the lowest to the highest: a package imports those named here, itself, and the modules beside the packages."""

@@ -7,6 +7,7 @@ again. All nodes see its errors as the reason why this node trails; it is called
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -14,7 +15,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftcluster import limits
-from raftcluster.arguments import check_not_async
+from raftcluster.arguments import check_not_async, invalid
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.host import Host
@@ -65,19 +66,24 @@ def report(host: Host, revision: int, problem: str) -> None:
 class _Target:
     """A registered function and its progress."""
 
-    def __init__(self, prefix: str, apply: Apply) -> None:
-        self._prefix, self._apply = prefix, apply
+    def __init__(self, prefix: str, apply: Apply, every: float, needs_quorum: bool) -> None:
+        self._prefix, self._apply, self._every = prefix, apply, every
+        self.needs_quorum = needs_quorum
+        self.due = math.inf
+        """The time (time.monotonic) of the next call without a change."""
         self.revision = 0
         self.problem = ""
         self._applied: Versions | None = None
         """The versions that were applied last."""
 
     def update(self, read: ReadChanged) -> None:
-        """Call the function, if its values have changed."""
+        """Call the function, if its values have changed or it is due."""
+        if time.monotonic() >= self.due:
+            self._applied, self.due = None, math.inf
         versions, values, revision = read(self._prefix, self._applied)
         try:
             if versions != self._applied:
-                self._applied = None
+                self._applied, self.due = None, time.monotonic() + self._every
                 self._apply(values, revision)
         except Exception as error:  # noqa: BLE001 - the embedding program's error is reported to the cluster
             text = f"{self._prefix}: {type(error).__name__}: {error}"
@@ -100,17 +106,20 @@ class ConfigReconciler:
         self._wake, self._closed = threading.Event(), threading.Event()
         self._thread: threading.Thread | None = None
         self._reported: tuple[int, str] | None = None
+        self._is_confirmed = False
 
-    def add(self, prefix: str, apply: Apply) -> None:
+    def add(self, prefix: str, apply: Apply, every: float | None = None, *, needs_quorum: bool = False) -> None:
         """See `Config.apply`."""
         check_not_async("apply", apply)
+        if every is not None and not 0 < every < threading.TIMEOUT_MAX:
+            raise invalid("every", every, "give seconds, more than 0")
         with self._lock:
             if self._thread is None and not self._closed.is_set():
                 name = f"raftcluster-config-{self._name}"
                 thread = threading.Thread(target=self._run, name=name, daemon=True)
                 thread.start()
                 self._thread = thread
-            self._targets.append(_Target(prefix, apply))
+            self._targets.append(_Target(prefix, apply, every or math.inf, needs_quorum))
         self._wake.set()
 
     def troubles(self) -> dict[str, str]:
@@ -136,7 +145,9 @@ class ConfigReconciler:
         failures = 0
         self._catch_up()
         while not self._closed.is_set():
-            self._wait(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else None)
+            pause = min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else math.inf
+            pause = min([pause, *(each.due - time.monotonic() for each in list(self._targets))])
+            self._wait(None if pause == math.inf else max(pause, RETRY_SECONDS))
             self._wake.clear()
             if self._closed.is_set():
                 return
@@ -150,19 +161,26 @@ class ConfigReconciler:
         """Wait for a quorum, but not for long. Until it has heard one, a node that has started has the values of its last checkpoint."""
         end = time.monotonic() + limits.CONFIG_CATCH_UP_SECONDS
         while time.monotonic() < end:
-            with suppress(RaftclusterError):
-                self._confirm()
+            if self._has_quorum() or self._closed.wait(limits.HEARTBEAT_SECONDS):
                 return
-            if self._closed.wait(limits.HEARTBEAT_SECONDS):
-                return
+
+    def _has_quorum(self) -> bool:
+        with suppress(RaftclusterError):
+            self._confirm()
+            self._is_confirmed = True
+            return True
+        return False
 
     def _reconcile(self) -> bool:
         """Update and report; True when everything is applied and reported."""
         with self._lock:
             targets = list(self._targets)
         try:
-            for each in targets:
+            ready = [each for each in targets if not each.needs_quorum or self._is_confirmed or self._has_quorum()]
+            for each in ready:
                 each.update(self._read)
+            if ready != targets:
+                return False
             problem = next((each.problem for each in targets if each.problem), "")
             state = min(each.revision for each in targets), problem
             if state != self._reported:

@@ -1,0 +1,177 @@
+"""`raftcluster files`: the same tables on every mail host."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import tempfile
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import click
+
+from raftcluster import limits
+from raftcluster.arguments import plain_name, read_limited
+from raftcluster.cli import output
+from raftcluster.cli.common import Commands, Duration, author, control, fail, options, progress, reason_option
+from raftcluster.cli.config import Moment, to_revision
+from raftcluster.errors import RaftclusterError, Rejected
+
+_MEANINGS = {
+    "late": "it has not answered in time; see `raftcluster files list`",
+    "down": "it catches up when it is back",
+    "no folder": "it runs without --files",
+    "own version": "it has one that was put with --node",
+    "left over": "delete it there when no program reads it",
+}
+
+node_option = click.option("--node", metavar="NAME", type=plain_name, help="The version that only the host NAME has.")
+force_option = click.option("--force", is_flag=True, help="Accept a file that is empty or has lost half its lines.")
+change_options = options(
+    node_option,
+    reason_option,
+    click.option(
+        "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."
+    ),
+)
+
+
+@click.group(cls=Commands)
+def files() -> None:
+    """Keep the same tables on every mail host.
+
+    Each node writes them to the folder of `serve --files`. The ending of a name says what is done there: .table is
+    indexed by postmap; .cidr, .pcre and .regexp are checked by it; .txt is only written.
+    """
+
+
+@files.command()
+@click.argument("name")
+@click.argument("file", type=click.File("rb"))
+@force_option
+@change_options
+def put(name: str, file: BinaryIO, **how: Any) -> None:
+    """Share the content of FILE as NAME. FILE may be - for standard input; each host's result is shown.
+
+    The same content again changes nothing. The exit code is 1 if a host that runs has not written it.
+    """
+    _show_results(name, _put(name, _read(name, file), how), how)
+
+
+@files.command()
+@click.argument("name")
+@force_option
+@change_options
+def edit(name: str, **how: Any) -> None:
+    """Change NAME in your editor. It is refused if the file was changed meanwhile; your text is then kept."""
+    found = control().files.read(name, node=how["node"])
+    is_new = how["node"] is not None and found["key"].startswith("files/")
+    descriptor, path = tempfile.mkstemp(prefix="raftcluster-", suffix=f"-{name}")
+    with os.fdopen(descriptor, "wb") as draft:
+        draft.write(found["text"].encode())
+    try:
+        click.edit(filename=path)
+        with Path(path).open("rb") as file:
+            text = _read(name, file)
+        if is_new and text == found["text"]:
+            how["node"] = None  # An editor that is left without a change must not part the host from the others.
+            is_new = False
+        change = _put(name, text, how, expect_revision=0 if is_new else found["revision"])
+    except BaseException:
+        progress(f"your text is in {path}")
+        raise
+    Path(path).unlink()
+    _show_results(name, change, how)
+
+
+@files.command("list")
+def list_() -> None:
+    """Show the files, and the state of each host's folder."""
+
+    def show(found: dict[str, Any]) -> None:
+        output.records("name", "node", "size", "revision", "time", "author", "reason")(found["files"])
+        click.echo()
+        rows = [[each["node"], *_folder_cells(each, found["files"])] for each in found["hosts"]]
+        output.table(("node", "folder", "state", "left over"), rows)
+
+    output.result({"files": control().files.stored(), "hosts": control().files.hosts()}, show)
+
+
+@files.command()
+@click.argument("name")
+@node_option
+@click.option("--at", type=Moment(), help="The text at this revision or local time.")
+def get(name: str, node: str | None, at: float | None) -> None:
+    """Print the text of NAME."""
+    found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
+    output.result(found, lambda _: click.echo(found["text"].encode(), nl=False))
+
+
+@files.command()
+@click.argument("name")
+@click.argument("file", type=click.File("rb"), required=False)
+@node_option
+@click.option("--since", type=Moment(), help="Show the changes since this revision or local time.")
+def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None) -> None:
+    """Show the last change of NAME. With FILE, show what `put` would change."""
+    if file is not None and since is not None:
+        raise click.UsageError("give either FILE or --since")
+    now = control().files.read(name, node=node)
+    if file is not None:
+        old, new, titles = now["text"], _read(name, file), (name, str(getattr(file, "name", "-")))
+    else:
+        revision = now["revision"] - 1 if since is None else to_revision(since)
+        try:
+            old = control().files.read(name, node=node, revision=revision)["text"]
+        except Rejected as error:
+            if error.code != "no-file":
+                raise
+            old = ""
+        new, titles = now["text"], (f"{name} at revision {revision}", name)
+    lines = list(difflib.unified_diff(old.split("\n")[:-1], new.split("\n")[:-1], *titles, lineterm=""))
+    output.result({"diff": lines}, lambda _: click.echo("".join(f"{line}\n" for line in lines), nl=False))
+
+
+@files.command()
+@click.argument("name")
+@change_options
+def remove(name: str, **how: Any) -> None:
+    """Stop sharing NAME. Its history remains, and so does the file on each host, where Postfix may still read it."""
+    revision = control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
+    _show_results(name, {"revision": revision, "changed": True}, how, "removed")
+
+
+def _read(name: str, file: BinaryIO) -> str:
+    return control().files.clean(
+        name, read_limited(file, limits.FILE_BYTES, "split it: Postfix takes a list of tables")
+    )
+
+
+def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, Any]:
+    remote = control(timeout=2 * limits.POSTMAP_SECONDS).files
+    given = {key: how[key] for key in ("node", "force", "reason")}
+    return dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
+
+
+def _show_results(name: str, change: dict[str, Any], how: dict[str, Any], verb: str = "stored") -> None:
+    remote = control(timeout=how["wait"] + limits.FILES_WAIT_SECONDS).files
+    hosts = remote.results(name, change["revision"], node=how["node"], seconds=how["wait"])
+
+    def show(_: object) -> None:
+        click.echo(f"{name} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}")
+        rows = [[each["node"], each["result"], each["problem"] or _MEANINGS.get(each["result"], "")] for each in hosts]
+        output.table(("node", "result", "note"), rows)
+
+    output.result({"name": name, **change, "hosts": hosts}, show)
+    if failed := [each["node"] for each in hosts if each["result"] in ("failed", "late")]:
+        remedy = "a host keeps its former file until the cause is corrected"
+        fail(RaftclusterError(f"{name} is not written on {', '.join(failed)}", subject=name, remedy=remedy))
+
+
+def _folder_cells(host: dict[str, Any], stored: list[dict[str, Any]]) -> list[object]:
+    folder = host["files"]
+    if not folder:
+        return [None, "no folder" if host["state"] in ("up", "older") else "down", None]
+    own = {each["name"]: each["revision"] for each in stored if each["node"] in (None, host["node"])}
+    state = "late" if folder["revision"] < max(own.values(), default=0) else "up to date"
+    return [folder["folder"], "; ".join(dict.fromkeys(folder["problems"].values())) or state, folder["left_over"]]

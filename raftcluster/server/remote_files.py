@@ -1,0 +1,48 @@
+"""`Node.files` for administrators. A file travels compressed, since its text may be larger than a frame."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftcluster import limits
+from raftcluster.codec import Value
+from raftcluster.files import content
+from raftcluster.server.calls import ApiPart, declared
+
+
+class RemoteFiles(ApiPart):
+    """`Node.files` in another process: see `SharedFiles`."""
+
+    clean, pack = staticmethod(content.clean), staticmethod(content.pack)
+
+    @declared("files.put")
+    def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> Value:
+        """Store a text, or the result of `pack`."""
+
+    @declared("files.get")
+    def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> Value:
+        """The stored version of a file."""
+
+    def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
+        """`get`, with the `text` in place of the `value`."""
+        version = dict(self.get(name, node=node, revision=revision))
+        text = content.unpack(name, version.pop("value"))
+        return {**version, "text": text}
+
+    @declared("files.remove")
+    def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> Value:
+        """Stop sharing a file."""
+
+    @declared("files.results")
+    def results(
+        self, name: str, revision: int, *, node: str | None = None, seconds: float = limits.FILES_WAIT_SECONDS
+    ) -> Value:
+        """Wait for each host's result of a change."""
+
+    @declared("files.stored")
+    def stored(self) -> Value:
+        """The files, without their text."""
+
+    @declared("files.hosts")
+    def hosts(self) -> Value:
+        """The state of each member's folder."""
