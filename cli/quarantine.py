@@ -66,7 +66,7 @@ def release(id: str, number: int, claim: float) -> None:
     try:
         done = _readable(control().quarantine.release(id, number, author=author(), claim=claim))
     except OutcomeUnknown as error:
-        if error.subject not in (id, "smtp"):  # Those two have advice of their own.
+        if error.subject not in (id.lower(), "smtp"):  # Those two have advice of their own.
             error.remedy = f"see `raftcluster quarantine show {id}` before you release it again"
         raise
     output.result(done, f"delivered to {output.text(done['address'])}: {output.text(done['detail'])}")

@@ -2,7 +2,7 @@
 
 python examples/smtpd.py SOCKET HOST:PORT MAILDIR
 
-SOCKET is the node's worker socket, see examples/mail_gateway.py. How large a message may be is a setting of the cluster:
+SOCKET is the node's worker socket (`serve --workers`). How large a message may be is a setting of the cluster:
 `raftcluster config set smtpd/largest 1000000` is in force here at once, and in every other worker on every host.
 """
 

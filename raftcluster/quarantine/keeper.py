@@ -77,20 +77,20 @@ class Keeper:
         """Hold a message, once however often it is given; its id. Raises what `MessageStore.put` and `capture` raise."""
         digest, headers = hashlib.sha256(message).digest(), read_headers(message)
         first = {name.lower(): value for name, value in reversed(headers)}
-        subject = first.get("subject", "")
         try:
             ident = self._put(envelope, digest, message)
-            with suppress(UnknownMessage):
-                return self._quarantine.show(ident).id
-            self._quarantine.capture(
-                envelope,
-                digest=digest,
-                size=len(message),
-                reference=ident,
-                reason=cut(subject),
-                id=ident,
-                deadline=limits.QUARANTINE_CAPTURE_SECONDS,
-            )
+            try:
+                self._quarantine.show(ident)  # A capture under this node's former name would be another command.
+            except UnknownMessage:
+                self._quarantine.capture(
+                    envelope,
+                    digest=digest,
+                    size=len(message),
+                    reference=ident,
+                    reason=cut(first.get("subject", "")),
+                    id=ident,
+                    deadline=limits.QUARANTINE_CAPTURE_SECONDS,
+                )
         except QuarantineFull as error:
             self._full = f"marked mail waits in Postfix's queue: {error}"
             raise

@@ -39,13 +39,12 @@ class Receiver(Background):
 
     def __init__(self, address: Address, hold: Hold) -> None:
         super().__init__("lmtp")
-        self._listener = sockets.listen(address)
-        self.address = sockets.bound(self._listener)
-        if not ipaddress.ip_address(self.address[0]).is_loopback:
-            self._listener.close()
+        found = sockets.addresses(address[0])
+        if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
             text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
             raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
-        self._hold = hold
+        self._listener, self._hold = sockets.listen(address), hold
+        self.address = sockets.bound(self._listener)
         self._loop, self._stop = asyncio.new_event_loop(), asyncio.Event()
 
     def close(self) -> None:
@@ -147,11 +146,14 @@ class _Handler:
         return [*replies[:-1], "250-ENHANCEDSTATUSCODES", "250 DSN"]
 
     async def handle_DATA(self, connection: _Connection, session: Any, envelope: Any) -> str:  # noqa: N802
-        # SMTP cannot carry a bare CR or LF, so such a message could never be released. Postfix replaces them likewise.
-        ident = await asyncio.to_thread(
-            lambda: connection.hold(connection.held, BARE.sub(b" ", envelope.content) or b"\r\n")
-        )
-        return f"250 2.0.0 held as {ident}"
+        def hold() -> str:
+            # SMTP cannot carry a bare CR or LF, so such a message could never be released. Postfix replaces them likewise.
+            return connection.hold(connection.held, BARE.sub(b" ", envelope.content) or b"\r\n")
+
+        try:
+            return f"250 2.0.0 held as {await asyncio.to_thread(hold)}"
+        except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
+            return await self.handle_exception(error)
 
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):

@@ -190,6 +190,16 @@ def test_an_altered_message_is_not_released(product: Product, message: bytes) ->
     assert product.delivered == []
 
 
+def test_a_release_gives_up_when_the_store_has_hung(product: Product, monkeypatch: pytest.MonkeyPatch) -> None:
+    ident = product.capture()
+    monkeypatch.setattr("raftcluster.apis.quarantine.api._boot_seconds", iter([0.0, 121.0]).__next__)
+    with pytest.raises(Unavailable, match="nothing was delivered: reading"):
+        product.quarantine.release(ident, 1)
+    monkeypatch.undo()
+    assert product.delivered == [] and product.quarantine.show(ident).recipients[0].state == "held"
+    assert product.quarantine.release(ident, 1).state == "delivered"
+
+
 def test_keys_can_be_replaced(host: LocalHost, product: Product) -> None:
     ident = product.capture()
     new = b"another key, of the same length."

@@ -148,7 +148,7 @@ def released(node: Node, ident: str) -> str:
 
 @pytest.fixture
 def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[Gateways]:
-    """Three processes of examples/mail_gateway.py that share a folder of messages."""
+    """Three processes of tests/support/mail_gateway.py that share a folder of messages."""
 
     class Here(Gateway):
         smtp = f"127.0.0.1:{server.port}"

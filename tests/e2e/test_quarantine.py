@@ -1,4 +1,4 @@
-"""A message held back by a milter at one real Postfix is released at another one: once, and to whom it was sent."""
+"""A message marked by a milter at one real Postfix is released at another one: once, and to whom it was sent."""
 
 from __future__ import annotations
 
@@ -17,15 +17,18 @@ from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
 from tests.support.children import Child
-from tests.support.gateways import KEY, example
+from tests.support.gateways import example
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.timeout(400)  # each command is a process, and there are dozens
 
 MILTER_PORT = 10025
-REINJECT_PORT = 10026
-MILTERS = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\nmilter_default_action = tempfail\n"
-REINJECT = f"127.0.0.1:{REINJECT_PORT} inet n - n - - smtpd -o smtpd_milters= -o syslog_name=postfix/reinject\n"
+MILTERS = f"""\
+smtpd_milters = inet:127.0.0.1:{MILTER_PORT}
+milter_default_action = tempfail
+milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
+"""
+REINJECT = "127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o syslog_name=postfix/reinject\n"
 SENDER = "someone@example.org"
 RECIPIENT = f"box@{DOMAIN}"
 SPOOFED = {
@@ -49,16 +52,21 @@ with smtplib.SMTP(host, int(port), local_hostname="client.example.org", timeout=
 """
 
 
-class ProductNode(RaftNode):
-    """A node that runs in the main process of the example product."""
-
-    def __init__(self, hosts: Hosts, number: int, directory: Path) -> None:
-        super().__init__(hosts, number, directory)
-        self.messages = directory / "messages"
+class QuarantineNode(RaftNode):
+    """A node with a quarantine, and a socket for the milter."""
 
     def launch(self) -> None:
-        command = example("mail_gateway", str(self.directory), str(self.messages), f"127.0.0.1:{REINJECT_PORT}")
-        self._child = self._hosts.start(self._number, f"gateway {self.name}", command, self._log)
+        options = (
+            "--policy",
+            "none",
+            "--workers",
+            str(self.directory / "workers.sock"),
+            "--quarantine",
+            "127.0.0.1:9779",
+        )
+        self._child = self._hosts.start(
+            self._number, f"raftcluster {self.name}", self.words("serve", *options), self._log
+        )
 
     def serve(self) -> str:
         """Returns when it has a leader. Postfix asks the milter, not the node."""
@@ -68,22 +76,19 @@ class ProductNode(RaftNode):
 
 
 class Mail:
-    """Hosts 1 to 3: on each a node of one cluster, a Postfix and its milter. The product keeps its messages in one folder."""
+    """Hosts 1 to 3: on each a node of one cluster, a Postfix and its milter."""
 
     def __init__(self, hosts: Hosts, log: SystemLog, directory: Path) -> None:
         self.hosts, self._log, self._directory = hosts, log, directory
-        self.nodes = {number: ProductNode(hosts, number, directory) for number in hosts.numbers}
+        self.nodes = {number: QuarantineNode(hosts, number, directory) for number in hosts.numbers}
         self.postfix: dict[int, Postfix] = {}
         self._milters: list[Child] = []
-        messages = directory / "messages"
-        messages.mkdir()
-        (messages / "key").write_bytes(KEY)
 
     def start(self) -> None:
         for number, node in self.nodes.items():
             node.init() if number == 1 else node.join(self.nodes[1])
             policy = node.serve()
-            place = (str(node.directory / "workers.sock"), f"127.0.0.1:{MILTER_PORT}", str(node.messages))
+            place = (str(node.directory / "workers.sock"), f"127.0.0.1:{MILTER_PORT}")
             log = self._directory / f"milter{number}.log"
             self._milters.append(self.hosts.start(number, f"milter {number}", example("milter", *place), log))
             self.postfix[number] = Postfix(self.hosts, number, self._log, policy, main=MILTERS, master=REINJECT)
@@ -130,7 +135,7 @@ class Mail:
     def sent(self) -> list[str]:
         """The lines of all hosts' mail logs about what was delivered."""
         lines = [line for postfix in self.postfix.values() for line in postfix.log().splitlines()]
-        return [line for line in lines if "status=sent" in line]
+        return [line for line in lines if "status=sent" in line and "held as" not in line]
 
     def close(self) -> None:
         for postfix in self.postfix.values():

@@ -18,7 +18,6 @@ from raftcluster.errors import Rejected
 from tests.support.gateways import SECONDS, Gateway, started
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import Cluster
-from tests.support.smtp_server import SmtpServer
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -26,17 +25,8 @@ CLIENT = b"client.test\x004\x00\x19192.0.2.7\x00"
 
 
 @pytest.fixture
-def server() -> Iterator[SmtpServer]:
-    with SmtpServer() as server:
-        yield server
-
-
-@pytest.fixture
-def gateway(server: SmtpServer, tmp_path: Path) -> Iterator[Gateway]:
-    class Here(Gateway):
-        smtp = f"127.0.0.1:{server.port}"
-
-    with Cluster(tmp_path, 1, Here, lab=True) as cluster:
+def gateway(tmp_path: Path) -> Iterator[Gateway]:
+    with Cluster(tmp_path, 1, Gateway, lab=True) as cluster:
         (node,) = cluster.nodes
         assert isinstance(node, Gateway)
         eventually(lambda: node.client.status()["leader"], SECONDS, "it leads")
@@ -106,54 +96,47 @@ class MailServer:
     async def say(self, kind: bytes, content: bytes = b"") -> bytes:
         """One message, and the answer to it."""
         self._writer.write(struct.pack("!L", len(content) + 1) + kind + content)
+        return await self._answer()
+
+    async def _answer(self) -> bytes:
         async with asyncio.timeout(60):
             (length,) = struct.unpack("!L", await self._reader.readexactly(4))
             return await self._reader.readexactly(length)
 
-    async def mail(self, header: bytes) -> bytes:
-        """The last answer of one transaction."""
-        await self.say(b"M", b"<a@example.net>\0RET=HDRS\0")
+    async def mail(self, header: bytes, sender: bytes = b"a@example.net") -> list[bytes]:
+        """The answers that end one transaction."""
+        await self.say(b"M", b"<" + sender + b">\0RET=HDRS\0")
         answer = await self.say(b"R", b"<box@example.test>\0ORCPT=rfc822;alias@example.test\0")
         if answer != b"c":
             self._writer.write(struct.pack("!L", 1) + b"A")
-            return answer
+            return [answer]
         await self.say(b"T")
-        for each in (b"To\0 spoofed@example.com\0", header + b"\0 yes\0"):
+        for each in (b"To\0 spoofed@example.com\0", header + b"\0yes\0"):
             await self.say(b"L", each)
         await self.say(b"N")
-        await self.say(b"B", b".dot\r\n")
-        while (answer := await self.say(b"E"))[:1] == b"h":
-            async with asyncio.timeout(60):  # a header is added: the verdict comes after it
-                (length,) = struct.unpack("!L", await self._reader.readexactly(4))
-                return await self._reader.readexactly(length)
-        return answer
+        answers = [await self.say(b"E")]
+        while answers[-1][:1] == b"h":  # A header is added: the verdict comes after it.
+            answers.append(await self._answer())
+        return answers
 
 
-def test_milter_greylists_and_quarantines_and_the_node_releases(
-    gateway: Gateway, server: SmtpServer, tmp_path: Path
-) -> None:
+def test_milter_greylists_and_marks(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    child = started("milter", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(gateway.messages))
+    child = started("milter", tmp_path, str(gateway.socket), f"127.0.0.1:{port}")
 
     async def work() -> None:
         async with MailServer(port) as mta:
-            deferred = await mta.mail(b"X-Other")
-            assert deferred.startswith(b"y450 4.2.0 Greylisted")
+            for sender in (b"a@example.net", b"a\x01b@example.net", b"a" * 1_100 + b"@example.net"):
+                (deferred,) = await mta.mail(b"X-Other", sender)
+                assert deferred.startswith(b"y450 4.2.0 Greylisted")
             async with asyncio.timeout(SECONDS):
-                while (answer := await mta.mail(b"X-Other")).startswith(b"y450"):
+                while (answers := await mta.mail(b"X-Other"))[0].startswith(b"y450"):
                     pass  # a client that cannot wait
-            assert answer == b"a"
-            assert await mta.mail(b"X-Suspicious-Attachment") == b"d"
+            assert [each[:12] for each in answers] == [b"hX-Greylist\0", b"a"]
+            assert (await mta.mail(b"X-Suspicious-Attachment"))[-2:] == [b"hX-Spam\0Yes\0", b"a"]
 
     try:
         asyncio.run(work())
-        (held,) = gateway.client.quarantine.list()["messages"]
-        assert (held["sender"], held["first"], held["reason"]) == (b"a@example.net", b"box@example.test", "suspicious")
-        gateway.client.quarantine.release(held["id"], 1)
-        (session,) = server.taken
-        assert b"RCPT TO:<box@example.test> ORCPT=rfc822;alias@example.test" in session.commands
-        expected = b"To: spoofed@example.com\r\nX-Suspicious-Attachment: yes\r\n\r\n..dot\r\n.\r\n"
-        assert session.data == expected
     finally:
         child.stop()
 

@@ -1,4 +1,4 @@
-"""The example product (examples/) on hosts of the loopback: main processes that may be killed, workers beside them."""
+"""An embedding product on hosts of the loopback: main processes that may be killed, and the workers of examples/."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECONDS = 60.0
 
 
 class Gateway(Served):
-    """examples/mail_gateway.py; the folder of the messages is `messages` beside its directory, `smtp` is where they go."""
+    """Runs mail_gateway.py; the folder of the messages is `messages` beside its directory, `smtp` is where they go."""
 
     smtp = "127.0.0.1:1"
 
@@ -32,7 +32,12 @@ class Gateway(Served):
     def command(self) -> list[str]:
         self.messages.mkdir(exist_ok=True)
         (self.messages / "key").write_bytes(KEY)
-        return example("mail_gateway", str(self.directory), str(self.messages), self.smtp)
+        return [
+            *program(Path(__file__).with_name("mail_gateway.py")),
+            str(self.directory),
+            str(self.messages),
+            self.smtp,
+        ]
 
     def worker(self) -> Worker:
         """Ask it as a worker process does."""

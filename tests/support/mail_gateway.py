@@ -1,9 +1,6 @@
-"""A mail product's main process: the node, a socket for its workers, and a quarantine whose messages are files in a folder.
+"""An embedding product that keeps quarantined messages itself, with a socket for its workers: mail_gateway.py DIR FOLDER HOST:PORT
 
-python examples/mail_gateway.py DIR FOLDER HOST:PORT     runs the node in DIR (made by `raftcluster init` or `join`) until SIGTERM
-
-Workers (examples/milter.py, examples/smtpd.py) ask it at DIR/workers.sock. FOLDER holds the messages, which all hosts of the product
-share, and `key`, with which envelopes are sealed. What is released goes to the SMTP server at HOST:PORT.
+FOLDER holds the messages, which all hosts share, and `key`. What is released goes to the SMTP server at HOST:PORT.
 """
 
 import logging
