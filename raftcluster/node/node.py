@@ -414,7 +414,7 @@ class Node:
             self._lab = LabSetting(self.greylist, facts)
             self._start(Arbiter(host, mesh, facts), self.backups, self._lab, self.objects)
 
-            self._start(self.disk, self._monitor, self.keeper and self.keeper.receiver)
+            self._start(self.disk, self._monitor, self.keeper.receiver if self.keeper else None)
 
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):

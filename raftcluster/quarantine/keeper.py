@@ -128,7 +128,7 @@ class Keeper:
                 sender=envelope.sender,
                 recipient=recipient.address,
                 reason=ident,
-                message_id=headers.get("message-ident", ""),
+                message_id=headers.get("message-id", ""),
                 subject=headers.get("subject", ""),
                 source="lmtp",
             )

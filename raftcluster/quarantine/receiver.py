@@ -13,7 +13,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, AnyStr, Final
+from typing import Any, Final
 
 from aiosmtpd.lmtp import LMTP
 
@@ -88,7 +88,7 @@ class _Connection(LMTP):
         self.hold, self.held = hold, Envelope("")
         self._bytes, self._replies = 0, 1
 
-    async def push(self, status: AnyStr) -> None:
+    async def push(self, status: str | bytes) -> None:
         """Send a reply; the one to a message once for each recipient, in one piece."""
         reply = status.encode() if isinstance(status, str) else status
         replies, self._replies = self._replies, len(self.held.recipients) if reply.startswith(b"354") else 1

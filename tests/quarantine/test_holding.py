@@ -32,6 +32,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 MESSAGE = (
     b"Received: from helo.example (mx.example.net [192.0.2.7])\r\n\tby mx1 (Postfix) with ESMTP id 4F2\r\n"
+    b"Message-ID: <1@example.net>\r\n"
     b"To: eve@example.com\r\nSubject: =?utf-8?q?Gr=C3=BC?=\r\n =?utf-8?q?=C3=9Fe?=\r\n\r\n.dot\r\nsecret body\r\n"
 )
 ANN, BOB = "<ann@example.org>", "<bob@example.org>"
@@ -120,6 +121,7 @@ def test_a_message_is_held_released_to_its_envelope_discarded_and_audited(host: 
     logged = [
         (each.action, each.client, each.recipient, each.reason, each.subject) for each in host.node.maillog.read()
     ]
+    assert {each.message_id for each in host.node.maillog.read()} == {"<1@example.net>"}
     assert logged == [("Held", "192.0.2.7", each, ident, "Grüße") for each in (ANN[1:-1], '"b> c"@example.org')]
 
 
