@@ -70,6 +70,22 @@ class _WithVariables(click.Command):
     show_default=True,
     help="Limit of held mail on this host.",
 )
+@click.option("--name", envvar="RAFTCLUSTER_NAME", show_envvar=True, help="Name of the cluster that --peers form.")
+@click.option(
+    "--peers",
+    envvar="RAFTCLUSTER_PEERS",
+    show_envvar=True,
+    help="All hosts, as [NAME=]HOST[:PORT] with commas, the same on each. With an empty directory, found or join their cluster.",
+)
+@click.option(
+    "--secret-file",
+    envvar="RAFTCLUSTER_SECRET_FILE",
+    show_envvar=True,
+    metavar="FILE",
+    help="File with the secret that --peers share: 32 random bytes or more.",
+)
+@click.option("--node", help="This host's name in --peers, if neither its addresses nor its host name show it.")
+@click.option("--no-firewall", is_flag=True, help="With --peers: leave the port of a new node open to all hosts.")
 @click.option("--listen", type=Address(), help="New address to listen on for other nodes; it is stored.")
 @click.option("--advertise", type=Address(), help="New address at which other nodes reach this one; they are informed.")
 @click.option("--arbiter/--no-arbiter", default=None, help="Make this node an arbiter, as `join` does, or end that.")
@@ -103,8 +119,7 @@ def serve(
     if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
-    if listen or advertise:
-        raftcluster.readdress(data_directory(), listen, advertise, check=True)
+    settings["roster"] = _roster(settings, listen)
     address = None if policy == "none" else policy
     service = raftcluster.Service(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
@@ -113,7 +128,23 @@ def serve(
         signal.signal(number, lambda *_: service.stop())
     log = logging.getLogger("raftcluster.service")
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
+    if not service.form():
+        return
+    if listen or advertise:
+        raftcluster.readdress(data_directory(), listen, advertise, check=True)
     with service:
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
         service.wait()
+
+
+def _roster(settings: dict[str, Any], listen: tuple[str, int] | None) -> raftcluster.Roster | None:
+    """Take the options of forming out of `settings`."""
+    given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
+    node, firewall = settings.pop("node"), not settings.pop("no_firewall")
+    missing = [f"--{name.replace('_', '-')} (RAFTCLUSTER_{name.upper()})" for name in given if not given[name]]
+    if len(missing) == len(given):
+        return None
+    if missing:
+        raise click.UsageError(f"forming a cluster also needs {' and '.join(missing)}")
+    return raftcluster.Roster.read(**given, node=node, listen=listen, firewall=firewall)

@@ -93,6 +93,7 @@ if typing.TYPE_CHECKING:
         write_bundle as write_bundle,
     )
     from raftcluster.lifecycle.destruction import bury as bury
+    from raftcluster.lifecycle.forming.roster import Roster as Roster
     from raftcluster.lifecycle.rejoin import rejoin as rejoin
     from raftcluster.lifecycle.scrub import scrub as scrub, verify_config as verify_config
     from raftcluster.machines.greylist.check import Mail as Mail
@@ -138,6 +139,7 @@ _HOMES: typing.Final = {
     "raftcluster.server.if_needed": "has_settings has_value listed_patterns missing_patterns",
     "raftcluster.lifecycle.bootstrap": "existing_node import_bundle init join request_certificate verify_certificates write_bundle",
     "raftcluster.lifecycle.destruction": "bury",
+    "raftcluster.lifecycle.forming.roster": "Roster",
     "raftcluster.lifecycle.rejoin": "rejoin",
     "raftcluster.lifecycle.scrub": "scrub verify_config",
     "raftcluster.apis.config.api": "Config",

@@ -51,6 +51,12 @@ JOIN_STREAMS: Final = 4  # of peers without a certificate, and as many of member
 JOIN_SECONDS: Final = 120.0  # for the whole exchange with one of them
 JOIN_BURST: Final = 20.0  # connections without a certificate per address before ...
 JOIN_PER_SECOND: Final = 2.0  # ... they are limited to this rate
+FORMING_SECONDS: Final = 1.0  # between two questions of an empty host to a peer; within JOIN_PER_SECOND
+FORMING_RETRY_SECONDS: Final = 5.0  # the same after a refusal, which a member logs
+FORMING_LOG_SECONDS: Final = 60.0  # after which an unchanged reason to wait is logged again
+FORMING_ALARM_SECONDS: Final = 30.0  # forming takes a few seconds once all hosts run
+REPLACE_SECONDS: Final = 60.0  # without a link, before an empty host of the same name replaces a member
+SECRET_FILE_BYTES: Final = 4 * KIB
 REFUSAL_LOG_SECONDS: Final = 30.0  # between log lines of the same reason and peer; the next one counts those left out
 
 # --- time

@@ -107,6 +107,8 @@ class OptionalStatus(TypedDict, total=False):
 
     firewall: dict[str, Value]
     files: FilesStatus
+    forming: str
+    """Of a node with a roster: what forming waits for; empty when it is done."""
     policy: dict[str, Value]
     postfix_line: str | None
     workers: dict[str, Value]

@@ -53,6 +53,10 @@ def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
         return
     theirs = stream.greeting.get("cluster")
     stream.close()
+    if theirs == handshake.NO_CLUSTER:
+        raise Refused(
+            "untrusted", f"{sockets.text(address)} has an empty data directory", subject=sockets.text(address)
+        )
     if isinstance(theirs, str) and theirs != trust.cluster_id:
         raise Refused(
             "cluster",

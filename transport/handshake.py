@@ -29,6 +29,8 @@ KINDS: Final = (*MEMBERS, JOIN)
 REVERSE: Final = {"kind": JOIN, "link": True}
 """In the hello of a link that the smaller id opens. A node that takes no such link would log a refusal of `RAFT`; to this it answers
 with a `JOIN` stream, which is closed unused."""
+NO_CLUSTER: Final = "00000000-0000-0000-0000-000000000000"
+"""The cluster in the hello of a host that has no node yet."""
 INSTANCE: Final = "instance"
 """Field of the hello: drawn at each start, so that it tells a node from a copy of it."""
 

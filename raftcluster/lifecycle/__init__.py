@@ -2,7 +2,7 @@
 
 Begin with `bootstrap`, which creates the data directory of a node. `backup` creates a cluster from a file or from a survivor.
 `destruction` plans the end of a cluster on a running node, and completes it when the node has stopped. `builtin_machines` lists
-the state machines of every node.
+the state machines of every node. `forming` chooses between `init` and `join` for hosts that all have the same settings.
 
 Each operation can be interrupted at any point: it stores its decision first, and is completed by calling it again or by the next
 start of the node.

@@ -10,6 +10,7 @@ from raftcluster.host import Host
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.reconciler import AddressCache, FirewallReconciler, WantedRules
 from raftcluster.hosts.firewall.table import table_name
+from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables, ClusterView
@@ -32,6 +33,7 @@ def firewall_reconciler(
     recorder: Recorder,
     nft: Nft | None,
     address: Callable[[Member], Address],
+    roster: Roster | None = None,
 ) -> FirewallReconciler | None:
     """The reconciler of this node's nftables table, which exists on return; None for a node without a firewall.
 
@@ -65,6 +67,7 @@ def firewall_reconciler(
                 for about in each.members.values()
             ),
             frozenset(moved),
+            frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
         )
 
     reconciler = FirewallReconciler(

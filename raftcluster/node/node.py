@@ -48,6 +48,8 @@ from raftcluster.lifecycle.backup.file import Summary, save, verify
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.builtin_machines import FEATURES
 from raftcluster.lifecycle.destruction import ClusterDestruction
+from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.lifecycle.forming.sponsor import Sponsor
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.machine import ReadTables, StateMachine
@@ -132,6 +134,8 @@ class NodeSettings(TypedDict, total=False):
     """A shell command that one member runs when an alarm begins or ends; see docs/alarms.md."""
     files: str | os.PathLike[str] | None
     """The folder to which the shared files are written; see docs/files.md. An arbiter writes none."""
+    roster: Roster | None
+    """Admit the listed hosts when they prove the secret. A `Service` with an empty directory forms the cluster with them."""
     nameservers: str | Sequence[str] | None
     """For SPF and DNSBLs: `ADDRESS[:PORT]` of each server, `system` or `none`. By default $RAFTCLUSTER_NAMESERVERS, or `system`."""
     quarantine: str | tuple[str, int] | None
@@ -180,6 +184,7 @@ class Node:
         outlet: SystemLog | None = None,
         nft: Nft | None = None,
         alarm_command: str | None = None,
+        roster: Roster | None = None,
         nameservers: str | Sequence[str] | None = None,
         quarantine: str | tuple[str, int] | None = None,
         release: str | tuple[str, int] = limits.QUARANTINE_RELEASE,
@@ -319,12 +324,14 @@ class Node:
             self._teardown = Teardown(
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )
+            self._sponsor = roster and Sponsor(host, roster, lambda: self.members, mesh.links)
             self._admission = Admission(
                 host,
                 on_refused=self._auditor.refused,
                 answer=self.teardown.answer,
                 members=lambda: self.members,
                 linked=lambda: voters.quorum().up,
+                form=self._sponsor.answer if self._sponsor else None,
             )
             self.certs = Certs(host, directory.path, self._admission, lambda: self._hello)
             voters = EngineVoters(host)
@@ -343,7 +350,7 @@ class Node:
                 sign=self._surroundings.sign,
             )
             self._firewall = firewall_reconciler(
-                host, mesh, directory, facts, keystore, self._recorder, nft, self._reconciler.address
+                host, mesh, directory, facts, keystore, self._recorder, nft, self._reconciler.address, roster
             )
             resolve = invitation_resolver(facts)
             self.members = Members(host, resolve, voters.quorum, self._on_moved, understood, self._on_renaming)
@@ -395,7 +402,7 @@ class Node:
             self._auditor.post_start(product, mesh.address)
             self._start(self._auditor)
             self._undo.callback(host.stop)
-            self._start(self._firewall, self._reconciler)
+            self._start(self._firewall, self._reconciler, self._sponsor)
 
             # Threads that look after members which do not link: they may have moved, left, or been destroyed.
             self._inquiry = RecoveryInquiry(host, mesh)
@@ -741,6 +748,7 @@ class Node:
         if names.get(self.id, self.name) != self.name:
             warnings.append(f"this node was renamed to {names[self.id]}: restart it")
         firewall: OptionalStatus = {} if self._firewall is None else {"firewall": self._firewall.state()}
+        forming: OptionalStatus = {"forming": self._sponsor.unfinished} if self._sponsor else {}
         return {
             **own,
             "config_revision": revision,
@@ -753,6 +761,7 @@ class Node:
             **self._monitor.status(),
             **firewall,
             **self.files.status(),
+            **forming,
             "members": [member_row(each, links.get(each.node_id), own, match.get(each.node_id)) for each in members],
         }
 
@@ -775,6 +784,8 @@ class Node:
             alarms |= troubles()
         if self.keeper is not None:
             alarms |= self.keeper.troubles()
+        if self._sponsor:
+            alarms |= self._sponsor.troubles()
         if not self.is_arbiter:
             alarms |= self.greylist.troubles()
         return alarms if self._firewall is None else alarms | self._firewall.troubles()

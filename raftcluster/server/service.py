@@ -19,6 +19,7 @@ from raftcluster import limits, malloc, native
 from raftcluster.arguments import to_address
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.host import PRODUCT
+from raftcluster.lifecycle.forming.empty_host import EmptyHost, is_empty
 from raftcluster.node.node import Node, NodeSettings
 from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import ControlServer, GroupServer, WorkerServer
@@ -96,6 +97,7 @@ class Service:
         self._path, self._pid = Path(path), 0
         self._listen, self._deadline = policy, deadline
         self._open = partial(Node.open, self._path, product=product, ready_seconds=ready_seconds, **settings)
+        self._product, self._settings = product, settings
         self._workers, self._group = workers, workers_group
         self._groups = {"read": read_group, "change": change_group}
         self._worker_server: WorkerServer | None = None
@@ -110,6 +112,8 @@ class Service:
 
     def __enter__(self) -> Self:
         self._pid = os.getpid()
+        if not self.form():
+            raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
         with ExitStack() as starting:
             if self._is_dedicated:
                 _raise_file_limit()
@@ -158,6 +162,30 @@ class Service:
         if os.getpid() == self._pid:  # everything is the parent's in a fork
             log.info("stopping")
             self._running.close()
+
+    def form(self) -> bool:
+        """With a `roster` and an empty directory: wait until this host has founded or joined the cluster. False after `stop`.
+
+        Entry does so, too. Meanwhile systemd has the report of the start, so that Postfix starts and mail passes.
+        """
+        settings = self._settings
+        if (roster := settings.get("roster")) is None or not is_empty(self._path):
+            return True
+        joining = {
+            "machines": settings.get("machines", ()),
+            "features": settings.get("features") or (),
+            "arbiter": bool(settings.get("arbiter")),
+        }
+
+        def report(text: str) -> None:
+            if self._supervisor is not None:
+                self._supervisor.notify(f"READY=1\nSTATUS={' '.join(text.split())}")
+
+        host = EmptyHost(self._path, roster, self._product, joining, lambda: not self._stop.empty(), report)
+        report("asking the listed hosts")
+        is_formed = host.form()
+        report("")
+        return is_formed
 
     @property
     def postfix_line(self) -> str | None:

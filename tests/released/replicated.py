@@ -62,6 +62,7 @@ ON_STREAMS = {
     "stream field findings": "never gets it: it is sent in answer to `addresses`",
     "stream field port": "never gets it beside `findings`",
     "stream kind status": "is not asked: its hello does not list the kind in `streams`",
+    "stream field form": "refuses the question, and changes nothing; the empty host waits",
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""

@@ -63,6 +63,8 @@ class WantedRules:
     """Members of a destroyed cluster, which may ask for its tombstone."""
     moved: frozenset[str] = frozenset()
     """New places of members whose change of address is not committed yet."""
+    listed: frozenset[str] = frozenset()
+    """Hosts that may ask to join with the shared secret."""
 
 
 class FirewallReconciler(Background):
@@ -188,7 +190,8 @@ class FirewallReconciler(Background):
         self._note("firewall-created", table=table.name, port=table.port, sources=sorted(table.sources))
 
     def _wanted_table(self, wanted: WantedRules) -> NodeTable:
-        others = {each for host in wanted.former | wanted.moved for each in addresses_of(host, self._resolve)}
+        hosts = wanted.former | wanted.moved | wanted.listed
+        others = {each for host in hosts for each in addresses_of(host, self._resolve)}
         members = self._known.addresses() | others
         invited: dict[str, int] = {}
         for host, seconds in wanted.invited.items():

@@ -59,10 +59,12 @@ class Admission:
         answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         linked: Callable[[], Collection[str]] | None = None,
+        form: Callable[[Stream, bytes, Value], None] | None = None,
     ) -> None:
         """`on_refused(code, address, reason)` is called for each refusal; `answer(stream, question)` answers requests
-        for a tombstone; `members()` removes those that rejoin; `linked()` has the members that are up."""
-        self._linked = linked
+        for a tombstone; `members()` removes those that rejoin; `linked()` has the members that are up;
+        `form(stream, nonce, question)` answers an empty host."""
+        self._linked, self._form = linked, form
         self._host = host
         self._clock = clock
         self._on_refused = on_refused
@@ -85,6 +87,8 @@ class Admission:
                 self._send_chain(message["chain"], stream)
             elif isinstance(message, dict) and set(message) == {"member"}:
                 stream.send({"member": self._is_member(message["member"])})
+            elif isinstance(message, dict) and set(message) == {"form"} and self._form is not None:
+                self._form(stream, nonce, message["form"])
             elif isinstance(message, dict) and len(message) == 1 and self._answer is not None:
                 stream.send({"answer": self._answer(stream, message)})
             elif isinstance(message, dict) and "returning" in message:

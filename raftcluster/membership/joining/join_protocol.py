@@ -6,6 +6,7 @@ The member begins with {"nonce"}. The host answers with one of
     {"chain": sequence number}     --> {"chain": links}, from the link with that number on
     {"tombstone": cluster id}      --> {"answer": tombstone or None}, see `tombstone`
     {"member": node id}            --> {"member": whether it is one}, or refused as `removed`
+    {"form": question}             --> {"answer"}, see `lifecycle.forming.protocol`
     JOIN                           --> {"progress"} ..., {"bundle"}; the proof is made with a token
     JOIN with "former"             --> the same, for a member that rejoins: its key vouches for a token of its own
     READMISSION                    --> the same; the proof is made with a key that the member is known by
@@ -32,6 +33,7 @@ from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.tables import check_address, expect
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted
+from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.stream import Stream
 
@@ -203,6 +205,8 @@ def request_chain(
     """
     with closing(dial_untrusted(address, hello, origin=origin)) as stream:
         theirs = stream.greeting["cluster"]
+        if theirs == NO_CLUSTER:
+            raise Unavailable(f"{address[0]}:{address[1]} has an empty data directory", subject=stream.address)
         if cluster_id is not None and theirs != cluster_id:
             raise OtherCluster(
                 f"{address[0]}:{address[1]} answers as cluster {theirs!r:.80}, this node is of {cluster_id}",

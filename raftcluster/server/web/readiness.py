@@ -30,4 +30,6 @@ def obstacle(status: NodeStatus) -> str:
         return "catching up"
     if "degraded" in alarms:
         return "checks are answered without the cluster"
+    if status.get("forming"):
+        return "the cluster is forming"
     return "starting" if status.get("starting") else ""

@@ -1,0 +1,244 @@
+"""A host without a node: it asks the listed hosts, and answers them, until it can found the cluster or join it."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Any, Final
+
+from raftcluster import limits
+from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Rejected, StorageRefusal, Unavailable
+from raftcluster.hosts.firewall.nft import Nft
+from raftcluster.hosts.firewall.table import NodeTable, table_name
+from raftcluster.lifecycle import bootstrap
+from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
+from raftcluster.lifecycle.forming import protocol
+from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, Answer, Question
+from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.membership.cleanup import MARKER
+from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
+from raftcluster.membership.keystore import UNNUMBERED, Keystore
+from raftcluster.membership.tombstone import Archive, find_tombstone
+from raftcluster.storage.directory import DataDirectory, archive, read_object
+from raftcluster.transport import sockets
+from raftcluster.transport.certificates import make_request, new_key
+from raftcluster.transport.handshake import JOIN, NO_CLUSTER
+from raftcluster.transport.mesh import Mesh
+from raftcluster.transport.mint import mint
+from raftcluster.transport.ports import Identity
+from raftcluster.transport.stream import Stream
+
+log = logging.getLogger("raftcluster.forming")
+
+REASON: Final = "formed from the list of peers"
+_TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
+"""Files of a node, also of a damaged one, or of an operation that must be completed."""
+
+
+def is_empty(path: Path) -> bool:
+    """True if the directory has no more than an interrupted `init` or `join` leaves."""
+    return not any(os.path.lexists(path / name) for name in _TRACES)
+
+
+class EmptyHost:
+    """Makes `path` a node's data directory. Thread: one; the questions of other hosts are answered on stream threads."""
+
+    def __init__(
+        self,
+        path: Path,
+        roster: Roster,
+        product: str,
+        joining: dict[str, Any],
+        is_stopped: Callable[[], bool],
+        on_waiting: Callable[[str], None],
+    ) -> None:
+        """`joining` has further arguments of `join`. `on_waiting` gets each new reason. Raises `Refusal` and its kinds."""
+        self._path, self._roster, self._product, self._joining = path, roster, product, joining
+        self._is_stopped, self._on_waiting = is_stopped, on_waiting
+        self._name, self._listen = roster.own_entry()
+        self._question = Question(roster.name, roster.listing, self._name)
+        self._nft = Nft() if bootstrap.firewall_record(self._listen, roster.firewall, log.warning) else None
+        self._table: NodeTable | None = None
+        self._pause = limits.FORMING_SECONDS
+        self._logged = "", 0.0
+        DataDirectory.begin(path, is_empty).close()
+        # TLS needs a certificate. This one needs no trust: the proofs name it.
+        key = new_key()
+        minted = mint(NO_CLUSTER, 1, {NO_CLUSTER: make_request(key, NO_CLUSTER)}, gently=False)
+        self._credentials = Identity(NO_CLUSTER, NO_CLUSTER, 1, minted.certificates[NO_CLUSTER], key), [minted.root_pem]
+
+    def form(self) -> bool:
+        """Return True when the directory has a node, False when stopped. Raises for faults of this host: disk, port, firewall."""
+        try:
+            while is_empty(self._path):
+                with self._answering():
+                    step = self._wait_for_step()
+                if step is None:
+                    return False
+                step()
+            return True
+        finally:
+            self._remove_table()
+
+    def _wait_for_step(self) -> Callable[[], None] | None:
+        """Ask until this host can found or join."""
+        first = next(iter(self._roster.hosts))
+        while not self._is_stopped():
+            self._update_table()
+            reasons = {self._name: destroyed} if (destroyed := self._tombstone()) else {}
+            self._pause = limits.FORMING_SECONDS
+            for name, answer in self._survey():
+                if answer.state == MEMBER:
+                    answer = self._ask(name, self._request())
+                if answer.state == INVITED:
+                    return partial(self._join, name, answer)
+                if answer.state != EMPTY:
+                    reasons[name] = answer.text
+                elif answer.text != name:
+                    reasons[name] = f"the host at its address takes itself for {answer.text}; see --node"
+            if self._is_stopped():  # The survey may be incomplete.
+                break
+            if not reasons and first == self._name:
+                return self._found
+            self._wait(reasons or {first: "it is first in the list, and founds the cluster"})
+        return None
+
+    def _survey(self) -> Iterator[tuple[str, Answer]]:
+        """The answers of all other hosts, as they arrive."""
+        answers: SimpleQueue[tuple[str, Answer]] = SimpleQueue()
+        missing = self._roster.hosts.keys() - {self._name}
+
+        def ask(name: str) -> None:
+            answers.put((name, self._ask(name, self._question)))
+
+        for name in missing:
+            threading.Thread(target=ask, args=(name,), name="raftcluster-forming", daemon=True).start()
+        while missing and not self._is_stopped():
+            with suppress(Empty):
+                name, answer = answers.get(timeout=limits.FORMING_SECONDS)
+                missing.remove(name)
+                yield name, answer
+
+    def _ask(self, name: str, question: Question) -> Answer:
+        try:
+            return protocol.ask(self._roster, self._roster.hosts[name], self._listen[0], question)
+        except Unavailable as error:
+            return Answer(WAIT, f"{error.message} (does it run, with this host on its list?)")
+        except RaftclusterError as error:
+            if error.code == OTHER_SECRET:  # A member records each refusal.
+                self._pause = limits.FORMING_RETRY_SECONDS
+            return Answer(WAIT, str(error))
+
+    def _request(self) -> Question:
+        attempt = read_object(self._path / "join.json") or {}
+        token_id, node_id = str(attempt.get("token", "")), str(attempt.get("node_id", ""))
+        return self._question._replace(wants_token=True, token_id=token_id, node_id=node_id)
+
+    def _wait(self, reasons: dict[str, str]) -> None:
+        text = "; ".join(f"for {name}: {reason}" for name, reason in sorted(reasons.items()))
+        now = time.monotonic()
+        if text != self._logged[0] or now - self._logged[1] >= limits.FORMING_LOG_SECONDS:
+            self._logged = text, now
+            log.warning("waiting %s", text)
+            self._on_waiting(f"waiting {text}")
+        while time.monotonic() < now + self._pause and not self._is_stopped():
+            time.sleep(self._pause / 20)
+
+    # ---- founding and joining
+
+    def _own(self) -> dict[str, Any]:
+        place = {"node": self._name, "listen": self._listen, "advertise": self._roster.hosts[self._name]}
+        return {**place, "product": self._product, "firewall": self._roster.firewall, "reason": REASON}
+
+    def _found(self) -> None:
+        log.info("all listed hosts are empty: %s founds cluster %s", self._name, self._roster.name)
+        self._remove_table()
+        if (self._path / "join.json").exists():  # No member is left of the cluster that this host was joining.
+            with DataDirectory.open(self._path) as directory:
+                Keystore(directory, "", "").forget([UNNUMBERED, *directory.generations()])
+                directory.remove("join.json")
+        bootstrap.init(self._path, cluster=self._roster.name, author=self._name, **self._own())
+
+    def _join(self, name: str, invited: Answer) -> None:
+        def progress(text: str) -> None:
+            if self._is_stopped():
+                raise Unavailable("this host is stopping")
+            log.info("%s", text)
+            self._on_waiting(f"joining through {name}: {text}")
+
+        log.info("%s joins cluster %s through %s", self._name, self._roster.name, name)
+        token = protocol.token(self._roster, self._name, invited.text, invited.root_hash)
+        address = self._roster.hosts[name]
+        try:
+            bootstrap.join(self._path, address=address, token=token, progress=progress, **self._own(), **self._joining)
+        except (StorageRefusal, MissingPrivilege, AddressInUse):
+            raise
+        except RaftclusterError as error:
+            self._pause = limits.FORMING_SECONDS if isinstance(error, Unavailable) else limits.FORMING_RETRY_SECONDS
+            self._wait({name: f"joining has failed: {error}"})
+
+    # ---- answering
+
+    @contextmanager
+    def _answering(self) -> Iterator[None]:
+        self._update_table()
+        with closing(Mesh(*self._credentials, self._listen, {"product": self._product})) as mesh:
+            mesh.start({JOIN: self._serve})
+            yield
+
+    def _serve(self, stream: Stream) -> None:
+        challenge = secrets.token_bytes(NONCE_BYTES)
+        stream.send({"nonce": challenge})
+        message = stream.receive(limits.HANDSHAKE_SECONDS)
+        try:
+            if isinstance(message, dict) and "tombstone" in message:
+                stream.send({"answer": find_tombstone(self._path, field(message, "tombstone", str))})
+            else:
+                protocol.answer(self._roster, stream, challenge, field(message, "form", list), self._decide)
+        except Rejected as error:
+            stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
+
+    def _decide(self, question: Question) -> Answer:
+        if question.listing != self._roster.listing:
+            lists = f"{self._roster.listing} there, {question.listing} here"
+            return Answer(WAIT, f"the lists differ: {lists} (give every host the same peers, in the same order)")
+        if not is_empty(self._path):
+            return Answer(WAIT, "it has just got a node")
+        return Answer(WAIT, destroyed) if (destroyed := self._tombstone()) else Answer(EMPTY, self._name)
+
+    def _tombstone(self) -> str:
+        """The reason not to found a cluster of this name again, as a restarted container would; empty if there is none."""
+        kept = Archive(archive(self._path))
+        for each in kept.statements(math.inf):
+            if each.cluster == self._roster.name:
+                remedy = f"choose another name, or move {kept.tombstone(each.cluster_id)} away"
+                return f"cluster {each.cluster} was destroyed ({remedy})"
+        return ""
+
+    # ---- the firewall
+
+    def _update_table(self) -> None:
+        """Admit the listed hosts alone. The table replaces those of former nodes; after a crash, the next node removes it."""
+        if self._nft is None:
+            return
+        port = self._listen[1]
+        sources = frozenset(each for name in self._roster.hosts for each in self._roster.addresses(name))
+        table = NodeTable(table_name(f"{port:012x}"), port, sources)
+        if table != self._table:
+            former = [] if sockets.listeners(port) else self._nft.node_tables(port)
+            self._nft.apply([*(step for each in former for step in NodeTable(each, port).removal()), *table.creation()])
+            self._table = table
+
+    def _remove_table(self) -> None:
+        if self._nft is not None and self._table is not None:
+            self._nft.apply(self._table.removal())
+            self._table = None

@@ -1,0 +1,155 @@
+"""`Roster`: the cluster's name, its hosts and their secret, read as people write them."""
+
+from __future__ import annotations
+
+import hmac
+import logging
+import os
+import platform
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+from raftcluster import limits
+from raftcluster.arguments import invalid, plain_name, read_limited, to_address, to_names, to_text
+from raftcluster.codec import Value, pack
+from raftcluster.errors import Refusal, Rejected
+from raftcluster.hosts.addresses import canonical, is_address, is_host
+from raftcluster.hosts.discovery.candidate import PORT
+from raftcluster.hosts.firewall.reconciler import addresses_of
+from raftcluster.lifecycle.bootstrap import is_loopback
+from raftcluster.membership.address_change import is_wildcard
+from raftcluster.membership.tables import check_address, check_name
+from raftcluster.storage.directory import open_file
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+
+log = logging.getLogger("raftcluster.forming")
+
+SECRET_BYTES: Final = 32
+_DIFFERENT_BYTES: Final = 8
+_NEW_SECRET: Final = "make one with `openssl rand -hex 32`, and copy it to every host"
+_PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, with commas between them"
+
+
+@dataclass(frozen=True, slots=True)
+class Roster:
+    """The settings with which a `Service` forms its cluster, and a `Node` admits the listed hosts. Use `read`."""
+
+    name: str
+    hosts: dict[str, Address]
+    """Node name -> address. The first one founds the cluster."""
+    secret: bytes = field(repr=False)
+    node: str | None = None
+    listen: Address | None = None
+    firewall: bool = True
+
+    @classmethod
+    def read(
+        cls,
+        name: str,
+        peers: str | Sequence[str],
+        secret_file: str | os.PathLike[str],
+        *,
+        node: str | None = None,
+        listen: Address | str | None = None,
+        firewall: bool = True,
+    ) -> Self:
+        """`peers` are all hosts, each as HOST, HOST:PORT or NAME=HOST:PORT. `node` names this one, if neither its host name nor
+        its addresses do. `listen` and `firewall` are as for `init`. Raises `Rejected`, and `Refusal` for the secret's file."""
+        name = name.strip().strip("\"'")
+        if not name or not name.isprintable() or len(name.encode()) > limits.NAME_BYTES:
+            raise invalid("name", name, "give the cluster a short name, such as mail")
+        address = None if listen is None else to_address(listen, "listen")
+        return cls(name, _hosts(peers), _secret(os.fspath(secret_file)), node and plain_name(node), address, firewall)
+
+    @property
+    def listing(self) -> str:
+        """The hosts in one spelling, in which lists are compared and shown."""
+        return ",".join(
+            f"{name}=" * (name != host) + sockets.text((host, port)).removesuffix(f":{PORT}")
+            for name, (host, port) in self.hosts.items()
+        )
+
+    def digest(self, *parts: Value) -> bytes:
+        """The HMAC of these parts and the protocol's name."""
+        return hmac.digest(self.secret, pack(["raftcluster-forming-v1", *parts]), "sha256")
+
+    def addresses(self, name: str) -> list[str]:
+        """The IP addresses of a listed host. Blocks while name servers answer."""
+        return addresses_of(self.hosts[name][0], sockets.addresses)
+
+    def own_entry(self) -> tuple[str, Address]:
+        """This host's name in the list, and the address at which it listens. Raises `Refusal` unless exactly one entry fits."""
+        here = plain_name(platform.node())
+        if self.node:
+            found = [name for name in self.hosts if name == self.node]
+        else:
+            found = [name for name in self.hosts if self._is_local(name)]
+            found = found or [name for name in self.hosts if here in (name, name.partition(".")[0])]
+        if len(found) != 1:
+            problem = f"fits {' and '.join(found)} in" if found else "is not on"
+            raise Refusal(
+                f"this host, {self.node or here}, {problem} the list of peers {self.listing}",
+                subject="peers",
+                remedy="list it in RAFTCLUSTER_PEERS on every host, or name its entry with --node",
+            )
+        host, port = self.hosts[found[0]]
+        is_ipv6 = {":" in each for each in self.addresses(found[0])} == {True}
+        return found[0], self.listen or (host if is_loopback(host) else "::" if is_ipv6 else "0.0.0.0", port)
+
+    def _is_local(self, name: str) -> bool:
+        if self.listen is None or is_wildcard(self.listen[0]):
+            return any(map(sockets.is_local, self.addresses(name)))
+        own = addresses_of(self.listen[0], sockets.addresses)
+        return self.listen[1] == self.hosts[name][1] and not {*own}.isdisjoint(self.addresses(name))
+
+
+def _hosts(peers: str | Sequence[str]) -> dict[str, Address]:
+    # Docker's files of variables keep quotes, and a template may write a list as Python or JSON does.
+    text = re.sub(r"""^\s*\[\s*(["'].*["'])\s*]\s*$""", r"\1", ",".join(to_names(peers)), flags=re.DOTALL)
+    hosts: dict[str, Address] = {}
+    for entry in re.findall(r"""[^\s,;"']+""", text):
+        name, _, place = entry.rpartition("=")
+        try:
+            host, port = to_address(place, "peers") if re.search(r"^[^:]*:[^:]*$|]:", place) else (place, PORT)
+            host = plain_name(host.strip("[]"))
+            host = canonical(host) if is_address(host) else host
+            name = plain_name(name) or host
+            check_name(name)
+            check_address(host, port)
+        except Rejected:
+            raise invalid("peers", entry, f"{_PEERS}; an IPv6 address needs the NAME") from None
+        if not is_host(host) or is_wildcard(host):
+            raise invalid("peers", entry, _PEERS)
+        if name in hosts or (host, port) in hosts.values():
+            raise Rejected(f"{entry} is in the list of peers twice", subject="peers", remedy=_PEERS)
+        hosts[name] = host, port
+    if not 1 <= len(hosts) <= limits.VOTERS:
+        raise Rejected(f"{len(hosts)} peers are listed, not 1 to {limits.VOTERS}", subject="peers", remedy=_PEERS)
+    return hosts
+
+
+def _secret(file: str) -> bytes:
+    """Text counts without its encoding and white space, which editors and templates change. Other content counts as it is."""
+    try:
+        with open_file(file) as opened:
+            secret = read_limited(opened, limits.SECRET_FILE_BYTES, _NEW_SECRET, file)
+            is_public = os.fstat(opened.fileno()).st_mode & 0o004
+    except OSError as error:
+        if re.fullmatch(r"(?!/)[A-Za-z0-9+/=]{32,}", file):
+            file = "(its name looks like the secret itself)"
+        remedy = f"let user {os.geteuid()} read it" if isinstance(error, PermissionError) else _NEW_SECRET
+        raise Refusal(
+            f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
+        ) from None
+    text = "".join(to_text(secret).split())
+    if text.isprintable() and (text.isascii() or text.encode() in b"".join(secret.split())):
+        secret = text.encode()
+    if len(secret) < SECRET_BYTES or len(set(secret)) < _DIFFERENT_BYTES:
+        problem = f"it needs {SECRET_BYTES} random bytes or characters"
+        raise Refusal(f"the secret in {file} is too weak: {problem}", subject="secret-file", remedy=_NEW_SECRET)
+    if is_public:
+        log.warning("every user of this host can read the secret %s, which is worth a membership: chmod o-r", file)
+    return secret

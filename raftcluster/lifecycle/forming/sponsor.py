@@ -1,0 +1,138 @@
+"""A member's side of forming: it invites the listed hosts, and knows when the cluster is formed."""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from raftcluster import limits
+from raftcluster.background import Background
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.host import Host
+from raftcluster.hosts.firewall.table import nft_address
+from raftcluster.lifecycle.forming import protocol
+from raftcluster.lifecycle.forming.protocol import INVITED, MEMBER, WAIT, Answer, Question
+from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.membership.api import INVITE_SECONDS, Members, administer, read, unfounded
+from raftcluster.membership.joining.admission import generation_progress, peer_host
+from raftcluster.membership.manifests import majority
+from raftcluster.membership.records import Member
+from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.transport.certificates import certificate_hash
+from raftcluster.transport.stream import Stream
+
+WAY_OUT: Final = "if a member has lost its data: run raftcluster recover on one of the others, and empty the rest"
+
+
+class Sponsor(Background):
+    """Of a node with a roster. Its own thread watches links and members; `answer` runs on stream threads."""
+
+    def __init__(
+        self, host: Host, roster: Roster, members: Callable[[], Members], linked: Callable[[], Collection[str]]
+    ) -> None:
+        super().__init__("forming")
+        self._host, self._roster, self._members, self._linked = host, roster, members, linked
+        self._unlinked_since: dict[str, float] = {}
+        self._inviting = threading.Lock()
+        self._was_complete = False
+        self._settled_at = time.monotonic()
+        self.unfinished = "this node has not caught up"
+        """What forming waits for; empty when it is done."""
+        host.on_apply("cluster", lambda index: self.wake())
+
+    def answer(self, stream: Stream, challenge: bytes, form: Value) -> None:
+        """Answer an empty host. Raises as `protocol.answer` does."""
+        protocol.answer(self._roster, stream, challenge, form, partial(self._decide, nft_address(peer_host(stream))))
+
+    def troubles(self) -> dict[str, str]:
+        """Alarms by code."""
+        if not self.unfinished or time.monotonic() - self._settled_at < limits.FORMING_ALARM_SECONDS:
+            return {}
+        return {"forming": f"the cluster is not formed yet: {self.unfinished}. Start all listed hosts; {WAY_OUT}"}
+
+    def _run(self) -> None:
+        while not self._closed.is_set():
+            self._wake.clear()
+            with suppress(RaftclusterError):  # The node is stopping, or its tick thread is busy.
+                view, now = read(self._host), time.monotonic()
+                unlinked = view.live().keys() - {self._host.id, *self._linked()}
+                self._unlinked_since = {each: self._unlinked_since.get(each, now) for each in unlinked}
+                if not self._was_complete:  # Later generations and replacements leave the cluster in service.
+                    self._look_at_progress(view)
+            self._wake.wait(limits.FORMING_SECONDS)
+
+    def _look_at_progress(self, view: ClusterView) -> None:
+        """A member can be replaced only when the chain of manifests names enough others, which is later than they vote."""
+        named = view.head.content().voters if view.head else {}
+        voters = {each.name for each in view.live().values() if each.role == "voter" and each.node_id in named}
+        if view.pending is not None:
+            self.unfinished = generation_progress(view, view.pending.number)
+        elif self._host.name not in voters or len(voters) < majority(len(self._roster.hosts)):
+            self.unfinished = f"no vote of {', '.join(sorted({*self._roster.hosts, self._host.name} - voters))}"
+        else:
+            self.unfinished, self._settled_at = "", time.monotonic()
+            self._was_complete = len(voters) >= len(self._roster.hosts)
+
+    def _decide(self, source: str, question: Question) -> Answer:
+        name = question.name
+        if name not in self._roster.hosts:
+            return Answer(WAIT, f"{name} is not on its list {self._roster.listing}; add it there, and restart it")
+        if source not in self._roster.addresses(name):
+            return Answer(WAIT, f"it sees this host as {source}, which is no address of {name}; see --listen")
+        if not question.wants_token:
+            return Answer(MEMBER)
+        try:
+            with self._inviting:
+                return self._invite(question, source)
+        except RaftclusterError as error:
+            return Answer(WAIT, str(error))
+
+    def _invite(self, question: Question, source: str) -> Answer:
+        name = question.name
+        try:
+            view, earlier = self._host.query(
+                "cluster",
+                lambda rows, now: (
+                    ClusterView.read(rows, now),
+                    ClusterTables(rows).invitation(question.token_id or "-"),
+                ),
+                consistency="linearizable",
+                deadline=limits.CALL_SECONDS,
+            )
+        except Unavailable:
+            return Answer(WAIT, f"it is a member without a quorum; start the other members, or {WAY_OUT}")
+        if view.active is None:
+            raise unfounded()
+        if view.facts and view.facts.name != self._roster.name:
+            return Answer(WAIT, f"it is a member of cluster {view.facts.name}, not of {self._roster.name}")
+        root_hash, member = certificate_hash(view.active.root), view.named(name)
+        token = protocol.token(self._roster, name, question.token_id, root_hash)
+        if earlier is not None and earlier.public_key == token.public_key() and not earlier.revoked:
+            is_open = member is None and earlier.used_by is None and earlier.expires > view.time
+            if is_open or (member is not None and member.node_id == question.node_id and _is_certified(view, member)):
+                return Answer(INVITED, token.id, root_hash)
+        if member is not None:
+            since = self._unlinked_since.get(member.node_id)
+            if since is None:
+                return Answer(WAIT, f"a member with the name {name} is running")
+            if member.node_id != question.node_id and time.monotonic() - since < limits.REPLACE_SECONDS:
+                return Answer(
+                    WAIT, f"the former {name} is replaced when it has been away for {limits.REPLACE_SECONDS:g} s"
+                )
+            self._members().remove(member.node_id, reason="its host has an empty data directory", author=name)
+        token = protocol.token(self._roster, name, secrets.token_hex(8), root_hash)
+        invite = ["invite", token.id, token.public_key(), name, int(INVITE_SECONDS), [source]]
+        administer(self._host, invite, name, "it is listed, and has proven the secret")
+        return Answer(INVITED, token.id, root_hash)
+
+
+def _is_certified(view: ClusterView, member: Member) -> bool:
+    """True if the certificate of an interrupted attempt to join is still to be had."""
+    current = [each for each in (view.active, view.pending) if each is not None]
+    return any(member.node_id in {*each.certificates, *each.joiners} for each in current)

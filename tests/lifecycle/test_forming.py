@@ -1,0 +1,244 @@
+"""Forming from a list and a secret, with real services on the loopback."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import Refusal, Rejected, Roster, Service, Unavailable, limits
+from raftcluster.lifecycle.forming import protocol
+from raftcluster.membership.joining import join
+from raftcluster.server.web.readiness import obstacle
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+SECRET = "5f1c0b7e9a3d42688c17e0f4b2d9a6531e8f7c40d5b3a2918e6f0c7d4b1a9e23"
+
+
+class Hosts:
+    """Hosts mx1, mx2, ..., each a `Service` on a thread."""
+
+    def __init__(self, folder: Path, log: pytest.LogCaptureFixture) -> None:
+        self.folder, self.log = folder, log
+        self.peers = [f"mx{number}=127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)]
+        self.services: dict[int, Service] = {}
+        self._threads: dict[int, threading.Thread] = {}
+
+    def roster(self, number: int, secret: str = SECRET, **changed: Any) -> Roster:
+        file = self.folder / f"secret{number}"
+        file.write_text(secret)
+        file.chmod(0o600)
+        return Roster.read(**{"name": "mail", "peers": self.peers, "node": f"mx{number}", **changed}, secret_file=file)
+
+    def start(self, *numbers: int, notify: bool = False, **changed: Any) -> None:
+        for number in numbers:
+            roster = self.roster(number, **changed)
+            service = Service(
+                self.folder / f"mx{number}", policy=None, nameservers="none", roster=roster, notify=notify
+            )
+            self.services[number], self._threads[number] = service, threading.Thread(target=_serve, args=(service,))
+            self._threads[number].start()
+
+    def stop(self, *numbers: int) -> None:
+        for number in numbers:
+            self.services[number].stop()
+        for number in numbers:
+            self._threads.pop(number).join()
+            del self.services[number]
+
+    def empty(self, number: int) -> None:
+        self.stop(number)
+        shutil.rmtree(self.folder / f"mx{number}")
+
+    def formed(self) -> str:
+        """The id of the one cluster, once all running hosts vote in it."""
+
+        def clusters() -> set[str]:
+            with suppress(AttributeError, Unavailable):  # A service has no node yet.
+                states = [each.node.status() for each in self.services.values()]
+                ids = sorted(each["id"] for each in states)
+                if all(each["voters"] == ids and not each["forming"] and not obstacle(each) for each in states):
+                    return {each["cluster_id"] for each in states}
+            return set()
+
+        (cluster,) = eventually(clusters, what="the cluster is formed")
+        return cluster
+
+    def logged(self, text: str) -> None:
+        eventually(lambda: text in self.log.text, what=f"the log has {text!r}")
+
+    def has_node(self, number: int) -> bool:
+        return (self.folder / f"mx{number}" / "node.json").exists()
+
+
+def _serve(service: Service) -> None:
+    if service.form():
+        with service:
+            service.wait()
+
+
+@pytest.fixture
+def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
+    for name, value in {"FORMING_SECONDS": 0.2, "FORMING_RETRY_SECONDS": 0.2, "JOIN_BURST": 10_000}.items():
+        monkeypatch.setattr(limits, name, value)
+    caplog.set_level(logging.INFO)
+    found = Hosts(tmp_path, caplog)
+    yield found
+    found.stop(*found.services)
+
+
+def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts.start(3, 1, 2)
+    cluster = hosts.formed()
+    hosts.services[1].node.config.set("kept", b"yes")
+    former = hosts.services[1].node.id
+    hosts.empty(1)
+    hosts.start(1)
+    hosts.logged("the former mx1 is replaced when it has been away for 60 s")
+    assert not hosts.has_node(1) and hosts.services[2].node.members.get("mx1").node_id == former
+    monkeypatch.setattr(limits, "REPLACE_SECONDS", 0)
+    assert hosts.formed() == cluster
+    node = hosts.services[1].node
+    assert node.id != former and node.config.get("kept", consistency="linearizable") == b"yes"
+
+    hosts.empty(1)
+    hosts.stop(3)
+    hosts.start(1)
+    hosts.logged("for mx2: it is a member without a quorum")
+    assert not hosts.has_node(1)
+    stored = b"".join(each.read_bytes() for each in hosts.folder.glob("mx*/**/*") if each.is_file())
+    assert SECRET.encode() not in stored and SECRET not in hosts.log.text + repr(hosts.roster(1))
+
+
+def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    store, attempts = join.store_member, []
+
+    def fail_once(bundle: Any, directory: Any, keystore: Any, node_id: str, *rest: Any) -> join.Joined:
+        attempts.append(node_id)
+        if len(attempts) == 1:
+            raise Unavailable("cut off")
+        return store(bundle, directory, keystore, node_id, *rest)
+
+    monkeypatch.setattr(join, "store_member", fail_once)
+    del hosts.peers[2]
+    hosts.start(1, 2)
+    hosts.formed()
+    assert attempts == [hosts.services[2].node.id] * 2
+
+
+def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    del hosts.peers[2]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(hosts.folder / "notify"))
+        systemd.settimeout(60)
+        monkeypatch.setenv("NOTIFY_SOCKET", systemd.getsockname())
+        hosts.start(1, notify=True)
+        assert systemd.recv(1000).startswith(b"READY=1\n")
+        assert b"STATUS=waiting for mx2: cannot reach 127.0.0.1:" in systemd.recv(1000)
+    for changed, reason in [
+        ({"secret": SECRET[::-1]}, "the secrets differ"),
+        ({"peers": hosts.peers[::-1]}, f"the lists differ: {hosts.peers[1]},{hosts.peers[0]} there"),
+        ({"name": "post"}, "the cluster's name is post there, and mail here"),
+        ({"node": "mx1", "listen": hosts.peers[1][4:]}, "the host at its address takes itself for mx1"),
+    ]:
+        hosts.start(2, **changed)
+        hosts.logged(f"waiting for mx2: {reason}")
+        hosts.stop(2)
+        assert not hosts.has_node(1) and not hosts.has_node(2)
+
+
+def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "FORMING_ALARM_SECONDS", 0)
+    roster = hosts.roster(1)
+    raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=roster.hosts["mx1"])
+    with raftcluster.Node.open(hosts.folder / "mx1", nameservers="none", roster=roster) as node:
+
+        def ask(name: str, origin: str = "", asker: Roster = roster) -> protocol.Answer:
+            return protocol.ask(asker, roster.hosts["mx1"], origin, protocol.Question("mail", "", name, True))
+
+        assert "mx4 is not on its list" in ask("mx4").text
+        assert "it sees this host as 127.0.0.2" in ask("mx2", "127.0.0.2").text
+        assert ask("mx1").text == "a member with the name mx1 is running"
+        with pytest.raises(Rejected, match="the secrets differ"):
+            ask("mx2", asker=hosts.roster(2, SECRET[::-1]))
+        assert node.tokens.list() == []
+        assert obstacle(node.status()) == "the cluster is forming"
+        alarm = eventually(
+            lambda: "no vote of mx2, mx3" in (text := node.status()["alarms"].get("forming", "")) and text
+        )
+        assert "raftcluster recover" in alarm
+
+
+def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
+    del hosts.peers[1:]
+    hosts.start(1)
+    hosts.formed()
+    hosts.services[1].node.destroy("mail")
+    eventually(lambda: not (hosts.folder / "mx1").exists())
+    hosts.stop(1)
+    hosts.start(1)
+    hosts.logged("waiting for mx1: cluster mail was destroyed (choose another name, or move")
+    assert not hosts.has_node(1)
+
+
+@pytest.mark.parametrize(
+    "peers",
+    [
+        "mx1.test,mx2.test",
+        " MX1.test. , mx2.test:9777,\r\n",
+        '"mx1.test mx2.test"',
+        "['mx1.test', 'mx2.test']",
+        ["mx1.test=mx1.test", "mx2.test"],
+    ],
+)
+def test_lists_as_people_write_them(hosts: Hosts, peers: str) -> None:
+    assert hosts.roster(1, peers=peers).listing == "mx1.test,mx2.test"
+
+
+def test_addresses_in_a_list(hosts: Hosts) -> None:
+    roster = hosts.roster(1, peers="a=2001:DB8:0::1 b=[2001:db8::2] c=[::1]:7 127.0.0.1:8", node=None, listen="[::1]:7")
+    assert roster.listing == "a=[2001:db8::1],b=[2001:db8::2],c=[::1]:7,127.0.0.1:8"
+    assert roster.own_entry() == ("c", ("::1", 7))
+
+
+@pytest.mark.parametrize(
+    "peers", [",", "a,A.", "a=h,b=h", "a:0", "a:x", "http://a", "::1", "0.0.0.0", "a=", "{{ hosts }}"]
+)
+def test_bad_lists(hosts: Hosts, peers: str) -> None:
+    with pytest.raises(Rejected, match="list the hosts as"):
+        hosts.roster(1, peers=peers)
+
+
+def test_secrets_as_people_save_them(tmp_path: Path) -> None:
+    def read(content: bytes) -> bytes:
+        (tmp_path / "secret").write_bytes(content)
+        return Roster.read("mail", "mx1", tmp_path / "secret").secret
+
+    for encoding in ("ascii", "utf-8-sig", "utf-16"):
+        assert read(f" {SECRET[:40]}\r\n{SECRET[40:]}\r\n".encode(encoding)) == SECRET.encode()
+    raw = b"\n" + bytes.fromhex(SECRET)[2:] + b" "
+    assert read(raw) == raw
+    for weak in (b"", b"hunter2\n", b"ab" * 32, SECRET[:31].encode() + b"\n"):
+        with pytest.raises(Refusal, match=r"too weak.*openssl rand"):
+            read(weak)
+    for unreadable in (tmp_path, tmp_path / "absent", SECRET):
+        with pytest.raises(Refusal, match="cannot be read") as raised:
+            Roster.read("mail", "mx1", unreadable)
+        assert SECRET not in str(raised.value)
+
+
+def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:
+    with pytest.raises(Refusal, match="this host, mx4, is not on the list"):
+        hosts.roster(4).own_entry()
+    with pytest.raises(Refusal, match=r"fits mx1 and mx2 and mx3 in the list.*--node"):
+        hosts.roster(1, node=None).own_entry()
