@@ -70,17 +70,13 @@ class _WithVariables(click.Command):
     show_default=True,
     help="Limit of held mail on this host.",
 )
-@click.option("--name", envvar="RAFTCLUSTER_NAME", show_envvar=True, help="Name of the cluster that --peers form.")
+@click.option("--name", help="Name of the cluster that --peers form.")
 @click.option(
     "--peers",
-    envvar="RAFTCLUSTER_PEERS",
-    show_envvar=True,
     help="All hosts, as [NAME=]HOST[:PORT] with commas, the same on each. With an empty directory, found or join their cluster.",
 )
 @click.option(
     "--secret-file",
-    envvar="RAFTCLUSTER_SECRET_FILE",
-    show_envvar=True,
     metavar="FILE",
     help="File with the secret that --peers share: 32 random bytes or more.",
 )

@@ -103,7 +103,7 @@ class Sponsor(Background):
                     ClusterTables(rows).invitation(question.token_id or "-"),
                 ),
                 consistency="linearizable",
-                deadline=limits.CALL_SECONDS,
+                deadline=limits.FORMING_SECONDS,
             )
         except Unavailable:
             return Answer(WAIT, f"it is a member without a quorum; start the other members, or {WAY_OUT}")

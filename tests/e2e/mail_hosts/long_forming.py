@@ -1,0 +1,69 @@
+"""Formings in random order with random kills, and the replacement of an emptied host. FORMINGS sets their number."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import statistics
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.mail_hosts.forming_hosts import LISTED, FormingHosts, forming_hosts
+from tests.support.helpers import SEED
+
+FORMINGS = int(os.environ.get("FORMINGS", "50"))
+TARGET_SECONDS = 15
+STEPS = ("", "founds cluster", "joins cluster", "forming: generation", "mx2 joins", "mx3 joins")
+"""Texts of the logs; the empty one is there from the start. A kill follows one, so that it meets every step on slow and on fast machines."""
+
+
+def form(site: FormingHosts, draw: random.Random) -> float:
+    """The seconds from the last start until the cluster is formed."""
+    for number in draw.sample(LISTED, len(LISTED)):
+        time.sleep(draw.uniform(0, 0.5))
+        site.start(number)
+    for step in sorted(draw.choices(STEPS, k=draw.randint(1, 3)), key=STEPS.index):
+        site.wait_for(step)
+        time.sleep(draw.uniform(0, 0.3))
+        site.kill(victim := draw.choice(LISTED))
+        time.sleep(draw.uniform(0, 0.5))
+        site.start(victim)
+    started = time.monotonic()
+    site.formed()
+    return time.monotonic() - started
+
+
+@pytest.mark.timeout(7200)
+def test_formings_under_kills(tmp_path: Path) -> None:
+    seconds = []
+    for run in range(FORMINGS):
+        with forming_hosts(tmp_path / str(run)) as site:
+            seconds.append(form(site, random.Random(f"{SEED}/{run}")))
+        print(f"seed {SEED}, forming {run}: one cluster after {seconds[-1]:.1f} s, load {os.getloadavg()[0]:.1f}")
+        shutil.rmtree(site.folder)
+    within = sum(each <= TARGET_SECONDS for each in seconds)
+    print(f"{within} of {FORMINGS} within {TARGET_SECONDS} s", end="; ")
+    print(f"median {statistics.median(seconds):.1f} s, longest {max(seconds):.1f} s")
+
+
+@pytest.mark.timeout(900)
+def test_an_emptied_first_host_is_killed_while_it_replaces_itself(tmp_path: Path) -> None:
+    with forming_hosts(tmp_path) as site:
+        for number in LISTED:
+            site.start(number)
+        cluster = site.formed()
+        site.kill(1)
+        emptied = time.monotonic()
+        shutil.rmtree(tmp_path / "mx1")
+        for step in ("the former mx1 is replaced", "mx1 joins cluster", "raftcluster.forming: generation"):
+            for log in tmp_path.glob("*.log"):
+                log.write_text("")
+            site.start(1)
+            site.wait_for(step)
+            site.kill(1)
+        site.start(1)
+        assert site.formed() == cluster
+        print(f"mx1 votes again {time.monotonic() - emptied:.1f} s after it was emptied, load {os.getloadavg()[0]:.1f}")

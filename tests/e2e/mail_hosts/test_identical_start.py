@@ -1,0 +1,32 @@
+"""The same command on every host, with real nftables."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.mail_hosts.forming_hosts import LISTED, forming_hosts
+from tests.e2e.node import PORT
+from tests.support.helpers import eventually
+
+UNLISTED = 4
+
+
+def test_three_hosts_form_one_cluster_behind_their_firewalls(tmp_path: Path) -> None:
+    with forming_hosts(tmp_path, 4) as site:
+        hosts = site.hosts
+        site.start(3)
+        site.wait_for("waiting for mx1: cannot reach 10.77.0.1:9777")
+        assert hosts.listens(3, PORT, origin=1) and not hosts.reaches(UNLISTED, 3, PORT)
+        assert site.children.pop(3).stop() == 0
+        assert hosts.run(3, "nft", "list", "tables").stdout == ""
+
+        for number in (2, 3, 1):
+            site.start(number)
+        site.wait_for("mx1 founds cluster mail")
+        site.kill(2)
+        site.start(2)
+        site.formed()
+        eventually(lambda: all(hosts.run(each, "nft", "list", "tables").stdout.count("\n") == 1 for each in LISTED))
+        assert not hosts.reaches(UNLISTED, 2, PORT)
+        refused = hosts.run(UNLISTED, *site.command(UNLISTED))
+        assert refused.returncode == 4 and "is not on the list of peers mx1=10.77.0.1," in refused.stderr
