@@ -26,7 +26,7 @@ GROUPS = {
     "Ready-made objects": "objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.QueueFull "
     "objects.RateLimit objects.RateExceeded",
     "Tests": "testing.Cluster testing.ReplicasDiffer",
-    "Nodes and workers": "init join Node NodeSettings Service Worker WorkerServer Consistency set_interpreter",
+    "Nodes and workers": "init join Node NodeSettings Service Roster Worker WorkerServer Consistency set_interpreter",
     "Errors": "RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning LinkRefused "
     "OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull BackupDamaged BackupForeign",
     "State machines": "StateMachine ReadTables Tables Host",
