@@ -1,4 +1,5 @@
-"""Three nodes on this machine: deferred senders pass at another node although the leader was killed. Run it with `./run demo`.
+"""Three nodes on this machine: deferred senders pass at another node although the leader was killed, and a table that is changed
+at one node is read at another. Run it with `./run demo`.
 
 The cluster is made with the commands that an administrator uses: `init`, `invite`, `join` and `serve`. Meanwhile other senders
 keep all policy servers busy. The exit code is 0 if everything that the last lines promise was observed.
@@ -31,6 +32,8 @@ CLI = [sys.executable, "-m", "raftcluster.cli"]
 NAMES = ("mx1", "mx2", "mx3")
 SENDERS = ("alice@example.net", "bob@example.com", "carol@example.edu")
 PORTS = range(12_000, 16_000)  # below those that the kernel may give away while a node is down
+TABLE = "recipients.txt"  # A name that ends in .table is indexed, too, which needs Postfix.
+RECIPIENTS = ("ann@example.org", "ben@example.org")
 DELAY_SECONDS = 3
 CONNECTIONS = 4  # per node
 PAUSE_SECONDS = 0.02  # between two checks of a connection, because this is no benchmark
@@ -69,6 +72,15 @@ class Node:
     def log(self) -> Path:
         return self.directory.with_suffix(".log")
 
+    @property
+    def files(self) -> Path:
+        return self.directory.with_name(f"{self.name}-files")
+
+    def table(self) -> list[str]:
+        """The recipients in the file that this host's mail server would read."""
+        file = self.files / TABLE
+        return file.read_text().split() if file.exists() else []
+
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Run a command of the CLI on this node and return its output. The demo ends if it fails."""
         done = subprocess.run(
@@ -81,7 +93,7 @@ class Node:
     def start(self) -> None:
         """Start `raftcluster serve` and wait until the node knows a leader and its policy server listens."""
         arguments = ["-C", str(self.directory), "serve", "--policy", f"inet:127.0.0.1:{self.policy_port}"]
-        arguments += ["--nameserver", "none"]  # its mail is made up
+        arguments += ["--files", str(self.files), "--nameserver", "none"]  # its mail is made up
         with self.log.open("ab") as log:  # in a session of its own, because --keep leaves it running
             self.process = subprocess.Popen(
                 [*CLI, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -135,6 +147,17 @@ def create_cluster(nodes: list[Node]) -> None:
         report(node, "created the cluster" if node is first else "joined")
     first.run("greylist", "settings", f"delay={DELAY_SECONDS}", "--reason", "keep the demo short")
     wait_until(lambda: len(first.client.status()["voters"]) == len(nodes), "all nodes are voters")
+
+
+def share(writer: Node, reader: Node, recipients: tuple[str, ...]) -> bool:
+    """Put the table at one node. True if the next version in the other's folder is this one."""
+    before = reader.table()
+    writer.run("files", "put", TABLE, "-", stdin="\n".join(recipients))
+    report(writer, f"raftcluster files put {TABLE}: {recipients[-1]} is new")
+    wait_until(lambda: reader.table() != before, f"{reader.name} has written {TABLE}")
+    found = reader.table()
+    report(reader, f"has on its disk: {' '.join(found)}", "green")
+    return found == list(recipients)
 
 
 # ---- mail
@@ -221,6 +244,8 @@ def story(nodes: list[Node]) -> list[tuple[bool, str]]:
     """Play all scenes. Returns the promises, each with True if it was kept."""
     title("Three mail servers become one cluster")
     create_cluster(nodes)
+    title("A table is changed at one server and read at another")
+    shared = [share(nodes[0], nodes[2], RECIPIENTS[:1]), share(nodes[1], nodes[0], RECIPIENTS)]
     with traffic(nodes) as threads:
         title("Three senders try for the first time, each at another server")
         first = [send(node, sender) for node, sender in zip(nodes, SENDERS, strict=True)]
@@ -252,6 +277,7 @@ def story(nodes: list[Node]) -> list[tuple[bool, str]]:
     others_kept = not any(each.wrong for each in threads) and slowest <= SLOWEST_SECONDS
     count = sum(each.answers for each in threads)
     return [
+        (all(shared), "Each change of the table has reached the disk of another server."),
         (all(map(is_deferred, [*first, early])), "First attempts were deferred, and so was an early retry."),
         (all(each.startswith("PREPEND X-Greylist") for each in retried), "Retries passed at other servers."),
         (again == "DUNNO", f"{leader.name} knows who passed while it was down."),

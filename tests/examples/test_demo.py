@@ -46,7 +46,7 @@ def test_the_demo_passes_and_keeps_its_nodes_when_asked(short_path: Path) -> Non
     processes = [psutil.Process(int(pid)) for pid in stop[1].split()]
     try:
         assert "FAIL" not in done.stdout
-        assert done.stdout.count("\nok ") == 4
+        assert done.stdout.count("\nok ") == 5
         lines = re.findall(
             r"check_policy_service \{ inet:127\.0\.0\.1:(\d+), timeout=5s, default_action=DUNNO \}", done.stdout
         )
