@@ -47,8 +47,8 @@ def destroy(
 ) -> None:
     """Destroy the cluster and delete the data of all nodes.
 
-    Firewall rules are deleted too, and the program where `push` installed it. A majority signs a tombstone first. A
-    member that is down gets it from another one when it returns.
+    Held mail and firewall rules are deleted too, and the program where `push` installed it. Shared tables stay, so that
+    mail keeps flowing. A majority signs a tombstone first. A member that is down gets it from another one when it returns.
     """
     if tombstone is not None:
         event_id = _bury(read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept"))
@@ -67,10 +67,12 @@ def destroy(
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
         raise
-    path = _follow().get("tombstone")
+    last = _follow()
+    path = last.get("tombstone")
     _wait_until_removed(data_directory())
     missing = _unconfirmed(read_events(data_directory()), event_id)
     lines = [f"cluster destroyed; recorded as event {event_id} on each node; the tombstone is in {path}"]
+    lines += map(output.text, last.get("notes", ()))
     for name in missing:
         lines += [
             f"{name} has not confirmed. If it was down, it gets the tombstone when it returns; otherwise run there:",

@@ -53,9 +53,16 @@ class ClusterDestruction:
     """One per node. Thread: any but the tick thread. Errors as those of `Members`."""
 
     def __init__(
-        self, host: Host, directory: DataDirectory, open_stream: Callable[[str, str], Stream], outlet: SystemLog
+        self,
+        host: Host,
+        directory: DataDirectory,
+        open_stream: Callable[[str, str], Stream],
+        outlet: SystemLog,
+        files: str | os.PathLike[str] | None = None,
+        holds_mail: bool = False,
     ) -> None:
         self._host, self._directory, self._open_stream, self._outlet = host, directory, open_stream, outlet
+        self._files, self._holds_mail = files, holds_mail
 
     def destroy(
         self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
@@ -117,12 +124,27 @@ class ClusterDestruction:
             if before.get("existed")
             else f"remove {' and '.join([str(directory.path), *before.get('made', [])])}",
             *installed_software.steps(installed_software.here(), directory.path, keep_software),
+            *self._for_postfix(),
         ]
+
+    def _for_postfix(self) -> list[str]:
+        """What stays because the mail server may need it, and what the operator has to change there."""
+        notes = []
+        if self._files is not None and any(Path(self._files).glob("*")):
+            notes.append(
+                f"leave the tables in {self._files}: Postfix defers all mail while one that it reads is missing"
+            )
+        if self._holds_mail:
+            notes.append(
+                "for you to do: take the quarantine's FILTER rule out of Postfix, or marked mail waits and bounces"
+            )
+        return notes
 
     def progress(self) -> dict[str, Value]:
         """The progress of the destruction; its "event_id" is None before the decision.
 
-        "signed", "recorded" and "missing" are names of members, "needed" is the number of signatures, "tombstone" the future path.
+        "signed", "recorded" and "missing" are names of members, "needed" is the number of signatures, "tombstone" the future path,
+        "notes" are for the operator of the mail server.
         """
         view = read(self._host)
         facts, decided, live = facts_of(view), view.destruction, view.live()
@@ -138,6 +160,7 @@ class ClusterDestruction:
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),
             "tombstone": str(Archive(archive(self._directory.path)).tombstone(facts.cluster_id)),
+            "notes": [*self._for_postfix()],
         }
 
     def answer(self, stream: Stream, request: Mapping[str, Value]) -> Value:

@@ -320,7 +320,9 @@ class Node:
             self._start(self._exclusions)
 
             # Membership: joining, certificates, and the reconciler, which brings this node in line with the members' table.
-            self.teardown = ClusterDestruction(host, directory, mesh.open_stream, self._outlet)
+            self.teardown = ClusterDestruction(
+                host, directory, mesh.open_stream, self._outlet, files, quarantine is not None
+            )
             self._teardown = Teardown(
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )

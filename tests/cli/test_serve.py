@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import smtplib
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -197,3 +198,19 @@ def test_the_top_of_a_volume_from_init_to_destroy(tmp_path: Path) -> None:
         assert "lost+found" not in commands.run(volume, "destroy", "--dry-run").stdout
         assert commands.run(volume, "destroy", "--confirm", "mail").returncode == 0
     assert sorted(volume.rglob("*")) == [found.parent, found]
+
+
+def test_destroy_deletes_held_mail_and_leaves_the_tables(directory: Path, tmp_path: Path) -> None:
+    tables, (port,) = tmp_path / "tables", free_ports(1)
+    options = ["--policy", f"unix:{tmp_path}/policy", "--files", str(tables), "--quarantine", f"127.0.0.1:{port}"]
+    with ExitStack() as stack:
+        child = Child("mx1", [*program(), "-C", str(directory), "serve", *options], tmp_path / "log")
+        stack.callback(child.kill)
+        eventually(lambda: child.alive() and answers(directory))
+        assert commands.run(directory, "files", "put", "a.txt", "-", "--wait", "60s", given="ann\n").returncode == 0
+        with smtplib.LMTP("127.0.0.1", port, "localhost", timeout=60) as postfix:
+            postfix.sendmail("a@example.net", ["b@example.org"], "Subject: held\n\ntext\n")
+        plan = commands.run(directory, "destroy", "--dry-run").stdout
+        assert f"remove {directory}/quarantine" in plan and f"leave the tables in {tables}" in plan and "FILTER" in plan
+        assert commands.run(directory, "destroy", "--confirm", "mail").returncode == 0
+    assert not directory.exists() and (tables / "a.txt").read_text() == "ann\n"
