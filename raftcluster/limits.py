@@ -318,6 +318,10 @@ QUARANTINE_RELEASE: Final = "127.0.0.1:9780"  # default address of the SMTP serv
 QUARANTINE_STORE_BYTES: Final = 5 * 1024 * MIB  # default for all messages on one host
 QUARANTINE_ALARM_SHARE: Final = 0.9  # of that: the alarm comes before mail has to wait
 QUARANTINE_RESERVE_BYTES: Final = 256 * MIB  # of the disk stay free: spam must not stop the log
+QUARANTINE_STREAMS: Final = 16  # requests of members for messages at once; others are refused and come again
+QUARANTINE_RETRY_SECONDS: Final = 2.0  # after which a node asks again for a new message that it has not got
+QUARANTINE_SURVEY_SECONDS: Final = 600.0  # between two comparisons of all records with all files
+QUARANTINE_ORPHAN_SECONDS: Final = 3_600.0  # a file without a record stays so long: its capture may be under way
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0  # outlasts an election; Postfix's retry would take five minutes
 
 # --- alarms

@@ -12,7 +12,7 @@ from weakref import WeakSet
 from raftcluster import limits
 from raftcluster.errors import FrameError, Unavailable
 from raftcluster.transport import handshake
-from raftcluster.transport.handshake import JOIN, LOGS, MEMBERS, RAFT, SNAPSHOT, STATUS, VERIFY
+from raftcluster.transport.handshake import JOIN, LOGS, MEMBERS, QUARANTINE, RAFT, SNAPSHOT, STATUS, VERIFY
 from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.stream import Stream
@@ -27,7 +27,7 @@ _UNAUTHENTICATED: Final = "unauthenticated"
 Handlers = Mapping[str, Callable[[Stream], None]]
 """Kind of connection (`handshake.KINDS`) -> the service for it.
 
-Called on the stream's own thread, at most `STREAMS`, `VERIFY_STREAMS`, `MAILLOG_STREAMS` and `JOIN_STREAMS` at once. A handler may
+Called on the stream's own thread, as many at once as `limits` allows for the kind. A handler may
 block, with deadlines; the stream is closed when it returns or raises.
 
 `stream.peer` is the authenticated member. For `JOIN` it is "" unless the peer has a member's certificate: then nothing that it
@@ -57,6 +57,7 @@ class Acceptor:
             VERIFY: limits.VERIFY_STREAMS,
             LOGS: limits.MAILLOG_STREAMS,
             STATUS: limits.OVERVIEW_STREAMS,
+            QUARANTINE: limits.QUARANTINE_STREAMS,
             JOIN: limits.JOIN_STREAMS,
             _UNAUTHENTICATED: limits.JOIN_STREAMS,
         }

@@ -22,8 +22,9 @@ SNAPSHOT: Final = "snapshot"
 VERIFY: Final = "verify"
 LOGS: Final = "logs"
 STATUS: Final = "status"
+QUARANTINE: Final = "quarantine"
 JOIN: Final = "join"
-MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, LOGS, STATUS)
+MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, LOGS, STATUS, QUARANTINE)
 """The kinds of connection that need a member's certificate."""
 KINDS: Final = (*MEMBERS, JOIN)
 REVERSE: Final = {"kind": JOIN, "link": True}

@@ -100,7 +100,7 @@ from raftcluster.storage.local import LocalStore
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.ports import Entry
 from raftcluster.storage.tables import LmdbTableStore
-from raftcluster.transport.handshake import JOIN, LOGS, SNAPSHOT, STATUS, VERIFY
+from raftcluster.transport.handshake import JOIN, LOGS, QUARANTINE, SNAPSHOT, STATUS, VERIFY
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
@@ -307,7 +307,14 @@ class Node:
                 from raftcluster.quarantine.keeper import Keeper  # smtplib takes long to import.
 
                 self.keeper = Keeper(
-                    self.quarantine, self.maillog, directory.quarantine, quarantine_size, quarantine, release
+                    host,
+                    mesh,
+                    self.quarantine,
+                    self.maillog,
+                    directory.quarantine,
+                    quarantine_size,
+                    quarantine,
+                    release,
                 )
                 self._undo.callback(self.keeper.close)
 
@@ -390,13 +397,15 @@ class Node:
             )
 
             # Everything is there: accept connections, and take part in the cluster.
+            optional = {STATUS: self._overview.serve} | ({QUARANTINE: self.keeper.copies.serve} if self.keeper else {})
+            mesh.describe({"streams": list(optional)})
             mesh.start(
                 {
                     SNAPSHOT: self._serve_snapshot,
                     VERIFY: lambda stream: self._verifier.serve(stream),
                     LOGS: self._mail_logs.serve,
-                    STATUS: self._overview.serve,
                     JOIN: self._serve_join,
+                    **optional,
                 }
             )
             machine_record.write(directory, record)  # before the first entry is applied
@@ -423,7 +432,7 @@ class Node:
             self._lab = LabSetting(self.greylist, facts)
             self._start(Arbiter(host, mesh, facts), self.backups, self._lab, self.objects)
 
-            self._start(self.disk, self._monitor, self.keeper.receiver if self.keeper else None)
+            self._start(self.disk, self._monitor, *((self.keeper.receiver, self.keeper.copies) if self.keeper else ()))
 
             # At the end, first of all, whatever waits in an API is woken.
             for api in (self.config, self.maillog, self.greylist, self.notifications, self.lease, self.quarantine):

@@ -35,7 +35,6 @@ class Overview:
         self._questions: dict[str, Future[_Answer | None]] = {}
         """The last one to each member. A member that hangs is not asked again meanwhile."""
         self._is_started = False
-        mesh.describe({"streams": [STATUS]})
 
     def start(self) -> None:
         """Begin to answer, now that the node has all the parts that its status comes from."""

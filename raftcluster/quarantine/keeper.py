@@ -11,22 +11,24 @@ import re
 import smtplib
 import sys
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from raftcluster import codec, limits
 from raftcluster.apis.quarantine.api import Quarantine, cut
 from raftcluster.apis.quarantine.delivery import SmtpDelivery
 from raftcluster.apis.quarantine.headers import read_headers
 from raftcluster.arguments import invalid, to_address
-from raftcluster.errors import Refusal, Unavailable
+from raftcluster.errors import Refusal
+from raftcluster.host import Host
 from raftcluster.machines.quarantine.envelope import Envelope
 from raftcluster.machines.quarantine.machine import QuarantineFull, UnknownMessage
+from raftcluster.quarantine.copies import Copies
 from raftcluster.quarantine.store import FINGERPRINT_DIGITS, MessageStore
 from raftcluster.records.maillog.api import MailLog
 from raftcluster.transport import sockets
+from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
@@ -38,10 +40,12 @@ _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]"
 
 
 class Keeper:
-    """Attaches a store and a delivery to `quarantine`, and owns the receiver. Thread: any."""
+    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Thread: any."""
 
     def __init__(
         self,
+        host: Host,
+        mesh: Mesh,
         quarantine: Quarantine,
         maillog: MailLog,
         folder: Path,
@@ -49,7 +53,7 @@ class Keeper:
         listen: str | Address,
         release: str | Address,
     ) -> None:
-        """Listen at `listen`; the caller starts `receiver`. Raises `Rejected`, `Refusal` and the errors of the storage."""
+        """Listen at `listen`; the caller starts `receiver` and `copies`. Raises `Rejected`, `Refusal` and the errors of the storage."""
         try:
             from raftcluster.quarantine.receiver import Receiver
         except ModuleNotFoundError as error:
@@ -61,12 +65,11 @@ class Keeper:
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
             )
         self.store = MessageStore(folder, size)
-        self.fetch: Callable[[str], object] = lambda ident: None
-        """Brings a message that the store lacks from another member."""
+        self.copies = Copies(host, mesh, self.store)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
         self._naming = threading.Lock()
         self._full = self._loop = ""
-        quarantine.attach(KEY, self._open, SmtpDelivery(self._connect))
+        quarantine.attach(KEY, self.copies.open, SmtpDelivery(self._connect))
         self.receiver = Receiver(listen, self.hold)
 
     def close(self) -> None:
@@ -100,7 +103,7 @@ class Keeper:
 
     def troubles(self) -> dict[str, str]:
         """The alarms: code -> text."""
-        full, store = self._full, self.store
+        full, store = self._full or self.copies.trouble, self.store
         if not full and store.size >= limits.QUARANTINE_ALARM_SHARE * store.limit:
             full = (
                 f"the quarantine uses {store.size} of {store.limit} bytes: discard messages, or raise --quarantine-size"
@@ -137,19 +140,6 @@ class Keeper:
                 f"a released message came back and is held again as {ident}: "
                 f"turn the filters off at {sockets.text(self._release)}, then release that one"
             )
-
-    def _open(self, ident: str) -> BinaryIO:
-        with suppress(FileNotFoundError):
-            return self.store.open(ident)
-        self.fetch(ident)
-        try:
-            return self.store.open(ident)
-        except FileNotFoundError as error:
-            raise Unavailable(
-                "the message is neither on this host nor on a member that answers",
-                subject=ident,
-                remedy="start the node that has captured it (see `raftcluster quarantine show`), and try again",
-            ) from error
 
     def _connect(self) -> smtplib.SMTP:
         self._loop = ""

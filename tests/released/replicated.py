@@ -63,6 +63,7 @@ ON_STREAMS = {
     "stream field port": "never gets it beside `findings`",
     "stream kind status": "is not asked: its hello does not list the kind in `streams`",
     "stream field form": "refuses the question, and changes nothing; the empty host waits",
+    "stream kind quarantine": "is not asked: its hello does not list the kind in `streams`",
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""
