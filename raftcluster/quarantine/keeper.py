@@ -11,7 +11,6 @@ import re
 import smtplib
 import sys
 import threading
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 

@@ -65,9 +65,9 @@ class RaftNode:
         place = ("--node", self.name, "--listen", self.address, "--advertise", self.address)
         self.said("join", member.address, *place, stdin=token)
 
-    def launch(self) -> None:
-        """Start it; waits for nothing."""
-        command = self.words("serve", "--deadline", self._deadline)
+    def launch(self, *options: str) -> None:
+        """Start it with these options of `serve`; waits for nothing."""
+        command = self.words("serve", "--deadline", self._deadline, *options)
         self._child = self._hosts.start(self._number, f"raftcluster {self.name}", command, self._log)
 
     def serve(self) -> str:

@@ -55,8 +55,8 @@ with smtplib.SMTP(host, int(port), local_hostname="client.example.org", timeout=
 class QuarantineNode(RaftNode):
     """A node with a quarantine, and a socket for the milter."""
 
-    def launch(self) -> None:
-        options = (
+    def launch(self, *options: str) -> None:
+        own = (
             "--policy",
             "none",
             "--workers",
@@ -64,9 +64,7 @@ class QuarantineNode(RaftNode):
             "--quarantine",
             "127.0.0.1:9779",
         )
-        self._child = self._hosts.start(
-            self._number, f"raftcluster {self.name}", self.words("serve", *options), self._log
-        )
+        super().launch(*own, *options)
 
     def serve(self) -> str:
         """Returns when it has a leader. Postfix asks the milter, not the node."""

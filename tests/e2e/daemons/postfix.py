@@ -282,10 +282,18 @@ class Postfix:
 
     def found(self, subject: str) -> list[str]:
         """All messages with that subject in the mailbox file, whoever their recipients are."""
-        mailbox = self._home / "mail" / "box"
-        text = mailbox.read_text() if mailbox.exists() else ""
-        messages = re.split(r"^From ", text, flags=re.MULTILINE)
+        messages = re.split(r"^From ", self.mailbox(), flags=re.MULTILINE)
         return [each for each in messages if re.search(rf"^Subject: {re.escape(subject)}$", each, re.MULTILINE)]
+
+    def mailbox(self) -> str:
+        """The file into which it delivers for all recipients."""
+        mailbox = self._home / "mail" / "box"
+        return mailbox.read_text() if mailbox.exists() else ""
+
+    def queued(self) -> int:
+        """The number of messages that it has taken and not delivered yet, by its log: files move between the queues."""
+        log = self.log()
+        return len({*re.findall(r": (\w+): message-id=", log)} - {*re.findall(r": (\w+): removed$", log, re.MULTILINE)})
 
     def log(self) -> str:
         """What it has logged."""

@@ -1,0 +1,65 @@
+"""The quarantine behind a real rspamd, which has its own rules, but no module that looks anything up or downloads it."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.e2e.daemons.postfix import DOMAIN, SystemLog
+from tests.e2e.hosts import Hosts
+from tests.e2e.mail_hosts.quarantine_hosts import RULE, quarantine_hosts
+from tests.support.helpers import eventually
+
+ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
+MILTER_PORT = 11332
+MARKED_BY_RSPAMD = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\nmilter_header_checks = {RULE}\n"
+RSPAMD_CONF = """\
+options {
+    filters = "regexp";
+    url_tld = "${SHAREDIR}/effective_tld_names.dat";
+    disable_hyperscan = true;
+    disable_monitoring = true;
+    dns { nameserver = ["127.0.0.1"]; }
+}
+logging { type = "console"; level = "info"; }
+lua = "$RULESDIR/rspamd.lua";
+actions { add_header = 20; reject = 1000; }
+regexp { LOTTERY { re = "Subject=/lottery/iH"; score = 50; } }
+worker "rspamd_proxy" {
+    bind_socket = "127.0.0.1:PORT";
+    milter = yes;
+    count = 1;
+    upstream "local" { default = yes; self_scan = yes; }
+}
+"""
+
+
+def test_what_rspamd_marks_is_held_and_released_without_a_second_scan(
+    hosts: Hosts, system_log: SystemLog, tmp_path: Path
+) -> None:
+    configuration = tmp_path / "rspamd.conf"
+    configuration.write_text(RSPAMD_CONF.replace("PORT", str(MILTER_PORT)))
+    with ExitStack() as stack:
+        for number in (1, 2):
+            (home := tmp_path / f"rspamd{number}").mkdir()
+            folders = [f"--var={name}={home}" for name in ("DBDIR", "RUNDIR", "LOGDIR")]
+            command = ["rspamd", "--no-fork", "--insecure", "--config", str(configuration), *folders]
+            stack.callback(hosts.start(number, f"rspamd mx{number}", command, home / "log").stop)
+        site = stack.enter_context(quarantine_hosts(hosts, system_log, tmp_path, MARKED_BY_RSPAMD))
+        eventually(lambda: all(hosts.listens(n, MILTER_PORT, at="127.0.0.1") for n in (1, 2)), what="rspamd listens")
+
+        site.send(1, "minutes", BOB, header="")
+        site.send(1, "your lottery prize", ANN, header="")
+        assert "X-Spam" not in site.postfix[1].delivered("minutes")
+        eventually(lambda: site.files(2) and not site.queued(), what="the second host has a copy")
+        assert site.deliveries() == [("minutes", BOB)]
+        site.nodes[1].kill()
+
+        (row,) = site.held(2)
+        site.nodes[2].said("quarantine", "release", row["id"], "1")
+        assert site.postfix[2].delivered("your lottery prize").count("\nX-Spam: Yes\n") == 1
+        eventually(lambda: not site.queued(), what="the queues are empty")
+        assert site.deliveries() == [("minutes", BOB), ("your lottery prize", ANN)]
+        assert len(site.held(2)) == 1, "the released message is not held again"
+        scans = [(tmp_path / f"rspamd{number}" / "log").read_text().count("LOTTERY(") for number in (1, 2)]
+        assert scans == [1, 0]

@@ -1,0 +1,36 @@
+"""The quarantine of `serve` behind a real Postfix."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.daemons.postfix import DOMAIN, SystemLog
+from tests.e2e.hosts import Hosts
+from tests.e2e.mail_hosts.quarantine_hosts import BODY, MARKED_BY_SENDER, quarantine_hosts
+from tests.support.helpers import eventually
+
+ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
+
+
+def test_mail_is_released_at_another_host_to_its_envelope_recipient_after_the_first_is_dead(
+    hosts: Hosts, system_log: SystemLog, tmp_path: Path
+) -> None:
+    with quarantine_hosts(hosts, system_log, tmp_path, MARKED_BY_SENDER) as site:
+        site.send(1, "held", ANN, BOB)
+        eventually(lambda: site.files(2) and not site.queued(), what="the second host has a copy")
+        site.nodes[1].kill()
+        site.send(1, "ordinary", BOB, header="")
+        site.send(1, "meanwhile", ANN)
+        site.postfix[1].delivered("ordinary")
+        eventually(lambda: "status=deferred" in site.postfix[1].log(), what="marked mail waits for the node")
+
+        (row,) = site.held(2)
+        assert (row["node"], row["first"], row["recipients"]) == ("mx1", ANN, 2)
+        assert f"To: boss@{DOMAIN}" in site.nodes[3].said("quarantine", "show", row["id"], "--headers")
+        site.nodes[2].said("quarantine", "release", row["id"], "1")
+        assert BODY.replace("\r", "") in site.postfix[2].delivered("held")
+
+        site.start(1)
+        eventually(lambda: not site.queued(), what="the mail that has waited is held")
+        assert len(site.held(1)) == 2
+        assert site.deliveries() == [("held", ANN), ("ordinary", BOB)]
