@@ -19,13 +19,15 @@ def web() -> None:
 
 @web.command()
 @click.option("--metrics", is_flag=True, help="Print only a token, which opens nothing but /metrics.")
+@click.option("--desk", metavar="NAME", help="Open only the help desk, where NAME lets mail through and releases it.")
 @click.option("--lifetime", type=Duration(), help="Time until it expires: by default 12h, with --metrics unlimited.")
-def token(metrics: bool, lifetime: float | None) -> None:
+def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
     """Print a link that signs in to the status page. It is secret, and valid at this node. Works without a quorum."""
     server = control().status().get("web")
     if not server:
         raise Refusal("this node has no web server", subject="web", remedy="start it with raftcluster serve --web")
-    issued = control().web_token(metrics=metrics, lifetime=lifetime)
+    added = {} if desk is None else {"desk": desk}  # An older node does not know the argument.
+    issued = control().web_token(metrics=metrics, lifetime=lifetime, **added)
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
     if not metrics and not output.is_json():
         click.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
@@ -34,7 +36,7 @@ def token(metrics: bool, lifetime: float | None) -> None:
 
 @web.command()
 def revoke() -> None:
-    """Invalidate all web tokens of this node. That includes those for metrics."""
+    """Invalidate all web tokens of this node. That includes those for metrics and the help desk."""
     control().revoke_web_tokens()
     output.result({"revoked": True}, "all web tokens of this node are revoked")
 

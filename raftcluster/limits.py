@@ -371,6 +371,13 @@ WEB_REPORT_SECONDS: Final = 300.0  # likewise for the report
 WEB_TOKEN_SECONDS: Final = 12 * 3_600  # a shift
 WEB_CERTIFICATE_DAYS: Final = 3_650  # clients pin it, so each renewal is work for the operator
 WEB_CERTIFICATE_SECONDS: Final = 1.0  # between two looks for another certificate or root
+DESK_NAME_CHARACTERS: Final = 64  # of a token's holder
+DESK_REQUESTS: Final = 8  # at once; each has a thread
+DESK_ROWS: Final = 100  # a search pauses when it has found as many
+DESK_SEARCH_SECONDS: Final = 1.0  # of one request; the page continues with the next
+DESK_SEARCH_SHARE: Final = 0.2  # of the time, for all searches together; the rest is for checks
+DESK_CHANGE_SECONDS: Final = 10.0  # for a button; it outlasts an election
+DESK_ALLOW_SECONDS: Final = 86_400  # of a sender that was let through; servers retry within hours
 
 # --- worker sockets: a mail product has some dozens of worker processes
 WORKER_CONNECTIONS: Final = 128

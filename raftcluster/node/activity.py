@@ -102,10 +102,10 @@ class Activity:
                 {
                     "envelope": _envelope(mail.sender, mail.recipient),
                     "age": now - at,
-                    "sender": _printable(mail.sender),
-                    "recipient": _printable(mail.recipient),
-                    "client": _printable(mail.client),
-                    "client_name": _printable(mail.client_name or ""),
+                    "sender": printable(mail.sender),
+                    "recipient": printable(mail.recipient),
+                    "client": printable(mail.client),
+                    "client_name": printable(mail.client_name or ""),
                     "reason": verdict.reason,
                     "seconds_left": max(0, math.ceil(at + verdict.seconds_left - now)),
                 }
@@ -151,7 +151,7 @@ def _envelope(sender: str | bytes, recipient: str | bytes) -> int:
         return zlib.crc32(ascii((sender, recipient)).encode())
 
 
-def _printable(given: str | bytes) -> str:
+def printable(given: str | bytes) -> str:
     """With escapes for invalid bytes and for characters that hide or reorder text."""
     text = cut(given)
     return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

@@ -252,9 +252,9 @@ class Client(NodeApi):
         """Remove the node, since the tombstone proves that its cluster was destroyed. Returns the event's id."""
 
     @declared("web.token", web_tokens.issue)
-    def web_token(self, *, metrics: bool = False, lifetime: float | None = None) -> Value:
-        """Issue a secret `token` for this node's status page, or only for its `metrics`. It `expires` (seconds since the epoch) after
-        `lifetime` seconds: by default 12 hours, for metrics never (None)."""
+    def web_token(self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None) -> Value:
+        """Issue a secret `token` for this node's status page, only for its `metrics`, or only for the help desk, with `desk` as the author
+        of changes. It `expires` (seconds since the epoch) after `lifetime` seconds: by default 12 hours, for metrics never (None)."""
 
     @declared("web.revoke", web_tokens.revoke)
     def revoke_web_tokens(self) -> Value:

@@ -62,14 +62,14 @@ def ask(web: WebClient, sender: str) -> str:
 def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
     assert [web.get("/live"), web.get("/ready")] == [(200, "live\n"), (200, "ready\n")]
     assert web.get("/ready", method="HEAD") == (200, "")
-    assert {web.get(path)[0] for path in ("/", "/page.js", "/page.css")} == {200}
+    assert {web.get(path)[0] for path in ("/", "/page.js", "/desk.js", "/page.css")} == {200}
     assert {web.get(path, token)[0] for path in PRIVATE for token in ("", "é", web.token[:-1])} == {401}
     assert web.get("/../web/secret", web.token)[0] == 404
     assert web.get("/overview", web.token, "POST")[0] == 405
 
 
 def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> None:
-    script = web.get("/page.js")[1]
+    script = web.get("/elements.js")[1]
     assert TOKEN_HEADER in script and "Authorization" not in script
     for token, status in ((web.token, 200), (web.token[:-1], 401)):
         with closing(web.connect()) as connection:

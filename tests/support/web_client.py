@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import smtplib
 import ssl
 from contextlib import closing
+from email.header import Header
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
@@ -28,11 +30,17 @@ class WebClient:
     def connect(self) -> HTTPSConnection:
         return HTTPSConnection("127.0.0.1", self.port, context=self.context, timeout=120)
 
-    def get(self, path: str, token: str = "", method: str = "GET") -> tuple[int, str]:
+    def get(self, path: str, token: str = "", method: str = "GET", body: str | None = None) -> tuple[int, str]:
         with closing(self.connect()) as connection:
-            connection.request(method, path, headers={"Authorization": f"Bearer {token}"} if token else {})
+            connection.request(method, path, body, headers={"Authorization": f"Bearer {token}"} if token else {})
             answer = connection.getresponse()
             return answer.status, answer.read().decode()
+
+    def desk(self, call: str, /, **arguments: object) -> Any:
+        """The result of a call of the help desk, made by Ann Müller; or the status and text of its refusal."""
+        token = self.control.web_token(desk="Ann Müller")["token"]
+        status, text = self.get(f"/desk/{call}", token, "POST", json.dumps(arguments))
+        return json.loads(text) if status == 200 else f"{status} {text}"
 
     def overview(self) -> Any:
         return json.loads(self.get("/overview", self.token)[1])
@@ -42,6 +50,17 @@ class WebClient:
         families = text_string_to_metric_families(self.get("/metrics", self.token)[1])
         samples = [sample for family in families for sample in family.samples if sample.name == name]
         return sum(each.value for each in samples if labels.items() <= each.labels.items())
+
+
+def hold(port: int, sender: str, recipients: list[str], subject: str) -> None:
+    """Hand a mail to the quarantine at `port`, as Postfix does."""
+    encoded = Header(subject).encode(linesep="\r\n")
+    message = f"From: {sender}\r\nSubject: {encoded}\r\nX-Spam: Yes\r\n\r\nthe body\r\n"
+    with closing(smtplib.LMTP("127.0.0.1", port, local_hostname="mx.test", timeout=60)) as lmtp:
+        lmtp.ehlo()
+        assert lmtp.docmd(f"MAIL FROM:<{sender}>")[0] == 250
+        assert {lmtp.docmd(f"RCPT TO:<{each}>")[0] for each in recipients} == {250}
+        assert lmtp.data(message.encode())[0] == 250
 
 
 class WebServed(Patient):

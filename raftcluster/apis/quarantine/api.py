@@ -444,10 +444,14 @@ def _summary(message: HeldMessage, sender: str, recipient: str, address: str) ->
     )
 
 
+def original_address(orcpt: str) -> bytes:
+    """The address in an ORCPT parameter; empty without one."""
+    xtext = orcpt.partition(";")[2].encode()
+    return re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
+
+
 def _is_for(recipient: Recipient, part: str) -> bool:
-    xtext = recipient.orcpt.partition(";")[2].encode()
-    original = re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
-    return _has(recipient.address, part) or _has(original, part)
+    return _has(recipient.address, part) or _has(original_address(recipient.orcpt), part)
 
 
 def _has(address: bytes, part: str) -> bool:

@@ -13,11 +13,12 @@ from typing import Any, Final, NamedTuple
 from tornado.web import RequestHandler
 
 from raftcluster import limits
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import Node
 from raftcluster.server.policy.server import PolicyServer
 from raftcluster.server.web import metrics, tokens
+from raftcluster.server.web.desk import Desk
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.server.web.reading import Reading
 from raftcluster.status import NodeStatus
@@ -35,16 +36,19 @@ HEADERS: Final = {
 TOKEN_HEADER: Final = "X-Raftcluster-Token"
 """The page's place for its token, because a reverse proxy may need `Authorization` for a password."""
 REPORT_DAYS: Final = (1, 7)
+_ISSUED_BY: Final = {tokens.PAGE: "raftcluster web token", tokens.DESK: "raftcluster web token --desk NAME"}
 
 
 class Route(NamedTuple):
     """An address."""
 
     content_type: str
-    body: Callable[[], Awaitable[str | bytes]]
-    """An error of raftcluster becomes the status 503."""
+    body: Callable[..., Awaitable[str | bytes]]
+    """An error of raftcluster becomes the status 503; with POST, `Rejected` becomes 422."""
     scopes: tuple[str, ...] = ()
     """The tokens that open it; none if it is public."""
+    method: str = "GET"
+    """With POST, `body` gets the token's holder and the request's body."""
 
 
 def routes(node: Node, status: Callable[[], NodeStatus], policy: Callable[[], PolicyServer | None]) -> dict[str, Route]:
@@ -52,6 +56,7 @@ def routes(node: Node, status: Callable[[], NodeStatus], policy: Callable[[], Po
     own = Reading(status, limits.WEB_STATUS_SECONDS)
     scrape = Reading(lambda: metrics.scrape(node, status(), policy()), limits.WEB_STATUS_SECONDS)
     overview = Reading(lambda: _overview(node, status()), limits.WEB_OVERVIEW_SECONDS)
+    desk = Desk(node)
 
     async def probe(find_fault: Callable[[NodeStatus], str], word: str) -> str:
         try:
@@ -68,7 +73,7 @@ def routes(node: Node, status: Callable[[], NodeStatus], policy: Callable[[], Po
     return {
         "/": _file("index.html", "text/html"),
         "/page.css": _file("page.css", "text/css"),
-        "/page.js": _file("page.js", "text/javascript"),
+        **{f"/{name}": _file(name, "text/javascript") for name in ("page.js", "desk.js", "elements.js")},
         "/icon.svg": _file("icon.svg", "image/svg+xml"),
         "/live": Route("text/plain", partial(probe, lambda found: obstacle(found) if found["failure"] else "", "live")),
         "/ready": Route("text/plain", partial(probe, obstacle, "ready")),
@@ -79,6 +84,10 @@ def routes(node: Node, status: Callable[[], NodeStatus], policy: Callable[[], Po
                 "text/html", Reading(partial(report, days), limits.WEB_REPORT_SECONDS).get, (tokens.PAGE,)
             )
             for days in REPORT_DAYS
+        },
+        **{
+            f"/desk/{name}": Route("application/json", partial(desk.answer, name), (tokens.DESK,), "POST")
+            for name in desk.calls
         },
     }
 
@@ -97,33 +106,43 @@ class RouteHandler(RequestHandler):
         """Nothing is cached."""
 
     def write_error(self, status_code: int, **kwargs: Any) -> None:
-        self.write("only GET and HEAD\n" if status_code == 405 else "the request has failed: see the node's log\n")
+        self.write(
+            "only GET, HEAD and POST\n" if status_code == 405 else "the request has failed: see the node's log\n"
+        )
 
     async def get(self) -> None:
-        route = self._routes.get(self.request.path.rstrip("/") or "/")
+        route, token = self._routes.get(self.request.path.rstrip("/") or "/"), self._token()
+        is_post = self.request.method == "POST"
         try:
             if route is None:
                 self._refuse(404, "no such address: there are /, /metrics, /live and /ready")
-            elif not route.scopes or (scope := self._scope()) in route.scopes:
-                self.write(await route.body())
+            elif is_post != (route.method == "POST"):
+                self.set_header("Allow", route.method)
+                self._refuse(405, f"only {route.method}")
+            elif not route.scopes or (scope := self._scope(token)) in route.scopes:
+                arguments = (tokens.holder(token), self.request.body) if is_post and token else ()
+                self.write(await route.body(*arguments))
                 self.set_header("Content-Type", f"{route.content_type}; charset=utf-8")
             elif scope:
-                self._refuse(403, "this token is only for /metrics: raftcluster web token prints one for the page")
+                self._refuse(403, f"this address needs another token: {_ISSUED_BY[route.scopes[0]]} prints one")
             else:
                 self.set_header("WWW-Authenticate", "Bearer")
-                self._refuse(401, "no valid token: run raftcluster web token on this host")
+                self._refuse(401, f"no valid token: run {_ISSUED_BY[route.scopes[0]]} on this host")
         except RaftclusterError as error:
-            self._refuse(503, str(error))
+            self._refuse(422 if is_post and isinstance(error, Rejected) else 503, str(error))
         except asyncio.CancelledError:  # The server closes; Tornado would log it as a fault.
             self._refuse(503, "the node stops")
 
-    head = get
+    head = post = get
 
-    def _scope(self) -> str | None:
+    def _token(self) -> str | None:
         scheme, _, bearer = self.request.headers.get("Authorization", "").partition(" ")
         token = self.request.headers.get(TOKEN_HEADER, bearer if scheme.lower() == "bearer" else None)
+        return token and token.strip()
+
+    def _scope(self, token: str | None) -> str | None:
         if token is not None:
-            return tokens.scope_of(token.strip(), tokens.secret(self._node), time.time())
+            return tokens.scope_of(token, tokens.secret(self._node), time.time())
         certificate = self.request.get_ssl_certificate(binary_form=True)
         return tokens.PAGE if isinstance(certificate, bytes) and self._node.mesh.is_member(certificate) else None
 

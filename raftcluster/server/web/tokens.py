@@ -1,6 +1,7 @@
 """Tokens for the web server: `SCOPE.EXPIRY.SIGNATURE`, signed with a secret of the node.
 
 Tokens are not stored. So one can be issued without a quorum and on a full disk, which is when operators want the page.
+The scope of a help desk's token has the holder's name: `desk-HEX`.
 """
 
 from __future__ import annotations
@@ -22,16 +23,26 @@ SECRET: Final = "web/secret"
 SECRET_BYTES: Final = 32
 PAGE: Final = "page"
 METRICS: Final = "metrics"
+DESK: Final = "desk"
 
 
-def issue(node: Node, *, metrics: bool = False, lifetime: float | None = None) -> dict[str, Value]:
+def issue(
+    node: Node, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None
+) -> dict[str, Value]:
     """See `Client.web_token`."""
     if lifetime is None:
         lifetime = None if metrics else limits.WEB_TOKEN_SECONDS
     elif type(lifetime) not in (int, float) or not 0 < lifetime <= limits.WEB_CERTIFICATE_DAYS * 86_400:
         raise invalid("lifetime", lifetime, "give more than 0 seconds, and at most 10 years")
     expires = None if lifetime is None else math.ceil(time.time() + lifetime)
-    claim = f"{METRICS if metrics else PAGE}.{expires or 'never'}"
+    scope = METRICS if metrics else PAGE
+    if desk is not None:
+        if metrics:
+            raise invalid("desk", desk, "a token is for the metrics or for the help desk: issue two")
+        if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= limits.DESK_NAME_CHARACTERS):
+            raise invalid("desk", desk, f"give the holder's name, in 1 to {limits.DESK_NAME_CHARACTERS} characters")
+        scope = f"{DESK}-{desk.strip().encode().hex()}"
+    claim = f"{scope}.{expires or 'never'}"
     return {"token": f"{claim}.{_signature(secret(node), claim)}", "expires": expires}
 
 
@@ -49,12 +60,17 @@ def secret(node: Node) -> bytes:
 
 
 def scope_of(token: str, secret: bytes, now: float) -> str | None:
-    """`PAGE` or `METRICS`; None for an invalid or expired token."""
+    """`PAGE`, `METRICS` or `DESK`; None for an invalid or expired token."""
     claim, _, signature = token.rpartition(".")
     if not token.isascii() or not hmac.compare_digest(signature, _signature(secret, claim)):
         return None
     scope, _, expires = claim.partition(".")
-    return scope if expires == "never" or now < int(expires) else None
+    return scope.partition("-")[0] if expires == "never" or now < int(expires) else None
+
+
+def holder(token: str) -> str:
+    """The name in a token whose scope is `DESK`."""
+    return bytes.fromhex(token.partition(".")[0].partition("-")[2]).decode()
 
 
 def _signature(secret: bytes, claim: str) -> str:

@@ -1,10 +1,13 @@
-// The status page. Values from the node become text nodes (see `fill`) and are never parsed.
-// The only markup that is parsed is the report, whose serialiser has escaped every value.
+// The status page, and signing in. The only markup that is parsed is the report, whose serialiser has escaped every value.
+
+import { closeDesk, openDesk } from "./desk.js";
+import { Refused, ask, byId, count, html, number, show, span, svg } from "./elements.js";
 
 const REFRESH_MS = 2000;
 const BACKGROUND_MS = 30000; // The title of a hidden tab still tells the state.
 const TIMEOUT_MS = 10000;
 const MEAN_SECONDS = 10;
+const EXPIRED = "This token has expired, was revoked, or is not for this page.";
 const LEVELS = ["ok", "warning", "critical"];
 const REASONS = { new: "First attempt", early: "Retried too early" };
 const ABSENCES = {
@@ -18,40 +21,12 @@ let isPaused = false;
 let timer;
 let round = 0; // An answer is dropped if another round has begun meanwhile.
 
-// --- elements and words
+// --- figures
 
-const byId = (id) => document.getElementById(id);
-const html = (tag, ...rest) => fill(document.createElement(tag), ...rest);
-const svg = (tag, ...rest) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), ...rest);
 const sum = (values) => values.reduce((a, b) => a + b, 0);
-const number = (value) => value.toLocaleString("en", { maximumFractionDigits: Math.abs(value) < 100 ? 1 : 0 });
-const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
-const span = (seconds) => (seconds < 90 ? `${Math.round(seconds)} s` : seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`);
 const clock = (seconds) => new Date(1000 * seconds).toLocaleTimeString();
 const worst = (alarms) => Math.max(0, ...alarms.map((each) => LEVELS.indexOf(each.level)));
 const mean = (counts, end = counts.length) => sum(counts.slice(end - MEAN_SECONDS, end)) / MEAN_SECONDS;
-
-function fill(element, attributes, ...children) {
-  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
-  element.append(...children);
-  return element;
-}
-
-// Changes only what differs, so that a selection survives and screen readers do not repeat themselves.
-function show(id, ...children) {
-  patch(byId(id), html("div", {}, ...children));
-}
-
-function patch(shown, wanted) {
-  const children = [...wanted.childNodes];
-  while (shown.childNodes.length > children.length) shown.lastChild.remove();
-  children.forEach((child, n) => {
-    const old = shown.childNodes[n];
-    if (!old) shown.append(child);
-    else if (old.cloneNode().isEqualNode(child.cloneNode())) patch(old, child);
-    else old.replaceWith(child);
-  });
-}
 
 // --- parts of the page
 
@@ -184,7 +159,7 @@ async function showReport(button) {
   show("report-note", "Reading the mail logs…");
   show("report");
   try {
-    const text = await get(`report/${button.dataset.period}`);
+    const text = await ask(`report/${button.dataset.period}`);
     if (button.ariaPressed !== "true" || !overview) return;
     const article = new DOMParser().parseFromString(text, "text/html").querySelector("article");
     article.querySelector("h1").remove();
@@ -198,29 +173,21 @@ async function showReport(button) {
 
 // --- talking to the node
 
-class Refused extends Error {}
-
-async function get(path, signal) {
-  const token = sessionStorage.getItem("token");
-  const response = await fetch(path, { signal, headers: token ? { "X-Raftcluster-Token": encodeURIComponent(token) } : {} });
-  const text = await response.text();
-  if (response.ok) return text;
-  throw [401, 403].includes(response.status) ? new Refused(text) : new Error(text);
-}
-
 async function refresh() {
   const mine = ++round;
   clearTimeout(timer);
   if (overview && isPaused) return;
   try {
-    const text = await get("overview", AbortSignal.timeout(TIMEOUT_MS));
+    const isDesk = sessionStorage.getItem("token")?.startsWith("desk-");
+    const text = await ask(isDesk ? "desk/session" : "overview", { signal: AbortSignal.timeout(TIMEOUT_MS), values: isDesk && {} });
     if (mine !== round) return;
+    if (isDesk) return openDesk(JSON.parse(text), () => signOut(EXPIRED));
     overview = JSON.parse(text);
     showOverview();
   } catch (error) {
     if (mine !== round) return;
     if (error instanceof Refused) {
-      return signOut(sessionStorage.getItem("token") ? "This token has expired, was revoked, or is not for this page." : "");
+      return signOut(sessionStorage.getItem("token") ? EXPIRED : "");
     }
     const since = overview ? ` Below is the state of ${clock(overview.time)}.` : "";
     showHeadline("critical", "This node does not answer", `Trying again; the page of another member may work.${since}`);
@@ -231,19 +198,26 @@ async function refresh() {
 }
 
 function signIn(linkOrToken) {
+  clear();
   sessionStorage.setItem("token", linkOrToken.split("#token=").at(-1).trim().split(/\s/)[0]);
   refresh();
 }
 
-function signOut(reason) {
+// Nothing stays of what a token has opened.
+function clear() {
   round++;
   clearTimeout(timer);
   sessionStorage.removeItem("token");
   overview = null;
+  closeDesk();
   for (const id of ["summary", "updated", "alarms", "members", "waiting", "report"]) show(id);
   show("cluster", (document.title = "raftcluster"));
-  show("refusal", reason);
   byId("overview").hidden = byId("controls").hidden = true;
+}
+
+function signOut(reason) {
+  clear();
+  show("refusal", reason);
   byId("sign-in").hidden = false;
   byId("token").focus();
 }

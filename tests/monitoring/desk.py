@@ -1,0 +1,149 @@
+"""The help desk in Chromium. `PICTURE=docs/screenshots/help-desk.png ./run monitoring -k picture` renews the manual's picture."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from PIL import Image
+from playwright.sync_api import Locator, Page, expect
+
+from tests.monitoring.conftest import MARKUP, assert_accessible
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Cluster, Served
+from tests.support.smtp_server import SmtpServer
+from tests.support.web_client import WebClient, WebServed, hold
+
+
+class MailHost(WebServed):
+    lmtp = release = 0
+
+    def command(self) -> list[str]:
+        self.lmtp = self.lmtp or free_ports(1)[0]
+        return [*super().command(), "--quarantine", f"127.0.0.1:{self.lmtp}", "--release", f"127.0.0.1:{self.release}"]
+
+
+@pytest.fixture(scope="module")
+def smtp() -> Iterator[SmtpServer]:
+    with SmtpServer() as server:
+        MailHost.release = server.port
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
+        cluster.grow()
+        cluster.grow()
+        eventually(cluster.settled_but_for_load)
+        yield cluster
+
+
+def ask(node: Served, **mail: str) -> str:
+    with PolicyClient(node.policy) as postfix:
+        return postfix.ask(**mail).split()[0].upper()
+
+
+def sign_in(page: Page, web: WebClient, name: str) -> None:
+    page.goto(f"{web.url}#token={web.control.web_token(desk=name)['token']}")
+    expect(page.get_by_label("Sender or recipient")).to_be_focused()
+
+
+def search(page: Page, web: WebClient, address: str, held: int, waiting: int) -> tuple[Locator, Locator]:
+    """Search as soon as the page's node has heard of all the mail."""
+    for kind, count in (("held", held), ("waiting", waiting)):
+        eventually(lambda kind=kind, count=count: len(web.desk(kind, address=address)["mails"]) >= min(count, 100))
+    page.get_by_label("Sender or recipient").fill(address)
+    page.keyboard.press("Enter")
+    lists = page.locator("#held-mails li"), page.locator("#waiting-mails li")
+    expect(page.locator("#desk")).not_to_contain_text("Searching")
+    assert [each.count() for each in lists] == [held, waiting]
+    return lists
+
+
+def test_markup_stays_text_and_one_key_acts(page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer) -> None:
+    _, second, third = cluster.nodes
+    mail = {"sender": f"{MARKUP}@example.net", "recipient": "kim@example.org"}
+    assert ask(second, **mail).startswith("DEFER")
+    hold(third.lmtp, f'"{MARKUP}"@example.net', ["kim@example.org"], f"</h3><script>alert(1)</script>{MARKUP}")
+    sign_in(page, web, "<u>Ann</u>")
+    held, waiting = search(page, web, "kim@", 1, 1)
+    expect(held.get_by_role("heading")).to_contain_text("</h3><script>alert(1)</script>")
+    expect(waiting).to_contain_text(MARKUP[:20])
+    held.get_by_text("Headers").press("Enter")
+    expect(held.locator("pre")).to_contain_text(f'From: "{MARKUP}"')
+    assert_accessible(page)
+
+    held.get_by_role("button", name="Release").press("Enter")
+    expect(held).to_contain_text("Released by <u>Ann</u>")
+    expect(held.get_by_role("status")).to_be_focused()
+    assert b"RCPT TO:<kim@example.org>" in smtp.taken[-1].commands
+    waiting.get_by_role("button", name="Let through").press("Enter")
+    expect(waiting).to_contain_text("Sender is let through")
+    eventually(lambda: ask(third, **mail) == "DUNNO")
+    assert page.locator("main img, main script, u").count() == 0 and "the body" not in page.content()
+    assert_accessible(page)
+
+    page.goto(f"{web.url}#token={web.token}")
+    expect(page.locator("#members li")).to_have_count(3)
+    expect(page.locator("#desk")).to_be_hidden()
+    assert page.locator(".mail").count() == 0
+
+
+def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
+    first, second, third = cluster.nodes
+    hold(second.lmtp, "billing@supplier.example", ["ann@example.org"], "Invoice for November")
+    hold(third.lmtp, "prize@lottery.example", ["ann@example.org"], "You have WON <b>1,000,000</b> dollars")
+    hold(third.lmtp, "office@school.example", ["ann@example.org"], "Parents’ evening on Thursday")
+    for node in (first, second):
+        ask(node, sender="tickets@railway.example", recipient="ann@example.org", client_address="198.51.100.7")
+    page.set_viewport_size({"width": 1000, "height": 600})
+    sign_in(page, web, "helpdesk")
+    held, _ = search(page, web, "ann@example.org", 3, 1)
+    expect(held).to_contain_text(["evening", "WON", "Invoice"])
+    held.last.get_by_role("button").click()
+    expect(held.last).to_contain_text("Released by helpdesk")
+    picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
+    shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
+    shot.quantize(128, Image.Quantize.FASTOCTREE).save(picture, optimize=True)
+    assert picture.stat().st_size < 60_000
+
+
+def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster) -> None:
+    with PolicyClient(cluster.nodes[0].policy) as postfix:
+        for n in range(300):
+            postfix.ask(sender="list@many.example", recipient=f"user{n}@example.org")
+    sign_in(page, web, "ann")
+    page.keyboard.type("many.example\n")
+    expect(page.locator("#waiting-mails-note")).to_contain_text("there may be more")
+    page.get_by_role("button", name="Show more waiting mail").click()
+    expect(page.locator("#waiting-mails-note")).to_have_text("300 mails.")
+    expect(page.locator("#held-mails-note")).to_have_text("None found.")
+
+
+def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: Cluster) -> None:
+    first, second, third = cluster.nodes
+    hold(first.lmtp, "a@example.net", ["lee@example.org"], "")
+    sign_in(page, web, "ann")
+    held, _ = search(page, web, "lee@", 1, 0)
+    try:
+        second.pause()
+        third.pause()
+        held.get_by_role("button").click()
+        expect(held).to_contain_text("Too few mail servers are reachable")
+        assert_accessible(page)
+        assert first.stop() == 0
+        held.get_by_role("button").click()
+        expect(held).to_contain_text("The server does not answer")
+    finally:
+        second.resume()
+        third.resume()
+    first.start()
+    web.control.revoke_web_tokens()
+    held.get_by_role("button").click()
+    expect(page.get_by_role("alert")).to_contain_text("revoked")
+    assert "lee@" not in page.content() and "Traceback" not in first.log()
