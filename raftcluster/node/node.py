@@ -333,7 +333,7 @@ class Node:
             self._teardown = Teardown(
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )
-            self._sponsor = roster and Sponsor(host, roster, lambda: self.members, mesh.links)
+            self._sponsor = Sponsor(host, roster, lambda: self.members, mesh.links) if roster else None
             self._admission = Admission(
                 host,
                 on_refused=self._auditor.refused,

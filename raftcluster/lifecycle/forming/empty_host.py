@@ -70,6 +70,7 @@ class EmptyHost:
         self._table: NodeTable | None = None
         self._pause = limits.FORMING_SECONDS
         self._logged = "", 0.0
+        sockets.listen(self._listen).close()  # The firewall of a port that another process has must not change.
         DataDirectory.begin(path, is_empty).close()
         # TLS needs a certificate. This one needs no trust: the proofs name it.
         key = new_key()
