@@ -20,7 +20,7 @@ from raftcluster.machines.config.machine import ConfigVersion
 from raftcluster.machines.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
-Outcome = Literal["written", "left over", "failed", "late", "down", "own version", "no folder"]
+Outcome = Literal["written", "left over", "absent", "failed", "late", "down", "own version", "no folder"]
 
 
 class FileChange(NamedTuple):
@@ -125,9 +125,11 @@ class SharedFiles:
     ) -> list[HostResult]:
         """Each host's result of the change of a file at `revision`. One that runs and has none after `seconds` is `late`."""
         end, overrides = time.monotonic() + seconds, set() if node else set(self._config.keys(f"{NODES}/"))
+        entry = self._config.effective(PREFIX + name, node) if node else self._config.entry(PREFIX + name)
+        done: Outcome = "written" if entry else "absent"
         while True:
             found = [
-                _result(each, name, revision, has_own=f"{NODES}/{each['name']}/{PREFIX}{name}" in overrides)
+                _result(each, name, revision, done, has_own=f"{NODES}/{each['name']}/{PREFIX}{name}" in overrides)
                 for each in self._overview()["members"]
                 if node in (None, each["name"])
             ]
@@ -179,7 +181,7 @@ def _check_text(name: str, text: str) -> None:
         raise Refusal(f"{name} cannot be checked: {error}", subject=name) from error
 
 
-def _result(member: OverviewRow, name: str, revision: int, *, has_own: bool) -> HostResult:
+def _result(member: OverviewRow, name: str, revision: int, done: Outcome, *, has_own: bool) -> HostResult:
     node, status = member["name"], member["status"]
     if status is None and member["state"] != "older":
         return HostResult(node, "down" if member["state"] == "unlinked" else "late")
@@ -192,4 +194,4 @@ def _result(member: OverviewRow, name: str, revision: int, *, has_own: bool) -> 
         return HostResult(node, "late")
     if name in files["problems"]:
         return HostResult(node, "failed", files["problems"][name])
-    return HostResult(node, "left over" if name in files["left_over"] else "written")
+    return HostResult(node, "left over" if name in files["left_over"] else done)

@@ -63,4 +63,4 @@ def unpack(name: str, value: Value) -> str:
 
 def count_lines(text: str) -> int:
     """The number of lines that are neither empty nor comments."""
-    return sum(line.lstrip()[:1] not in ("", "#") for line in text.split("\n"))
+    return sum(1 for _ in re.finditer(r"^[ \t]*[^\s#]", text, re.MULTILINE))

@@ -50,6 +50,8 @@ def check_use(folder: Path) -> None:
         return
     for arguments in (("-x", *COMMAND_PARAMETERS), ("-xP",)):
         done = _run("postconf", *arguments)
+        if "main.cf: No such file" in done.stderr:  # Postfix is installed, but not in use.
+            return
         if done.returncode:
             raise Refusal(f"Postfix's configuration cannot be checked: {_last_line(done)}", subject="postconf")
         for line in done.stdout.splitlines():

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -44,10 +44,9 @@ class Writer:
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
         """Write the files that differ from `values`, and raise `FilesNotWritten` for those that fail."""
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
-        try:
+        problems: dict[str, str] = {}
+        with self._noting(problems, *wanted):
             problems = self._write_all(wanted) if wanted else {}
-        except (Rejected, OSError) as error:
-            problems = dict.fromkeys(wanted, str(error))
         left_over = []
         with suppress(OSError):
             left_over = sorted(name for name in os.listdir(self._folder) if is_name(name) and name not in wanted)
@@ -61,23 +60,29 @@ class Writer:
         if not self._folder.is_dir():
             self._folder.mkdir()
             self._folder.chmod(0o755)
-        problems = {}
-        for number, name in enumerate(sorted(wanted, key=lambda name: name not in self._written)):
-            try:
+        names = sorted(wanted, key=lambda name: name not in self._written)
+        problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
+        for name in names[: limits.FILES]:
+            with self._noting(problems, name):
                 to_key(name)  # `config set` can make any key.
-                if number >= limits.FILES:
-                    raise Rejected(f"there are more than {limits.FILES} files", subject=name, remedy="remove some")
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
                     if name.endswith(PATTERNS):
                         self._written.pop(CHANGED, None)
-            except Rejected as error:
-                problems[name] = str(error)
-            except OSError as error:
-                problems[name] = f"{name} cannot be written to {self._folder}: {error.strerror}"
-        if postfix.find("postmap"):
-            self._write(CHANGED, "")
+        if tables := [name for name in names if name not in problems and not name.endswith(".txt")]:
+            with self._noting(problems, *tables):
+                self._write(CHANGED, "")
         return problems
+
+    @contextmanager
+    def _noting(self, problems: dict[str, str], *names: str) -> Iterator[None]:
+        """Make a failure the problem of these files."""
+        try:
+            yield
+        except Rejected as error:
+            problems |= dict.fromkeys(names, str(error))
+        except OSError as error:
+            problems |= {name: f"{name} cannot be written to {self._folder}: {error.strerror}" for name in names}
 
     def _write(self, name: str, value: Value) -> bool:
         """Replace a file and its index, unless both are as they were made of this value; True if they were replaced."""

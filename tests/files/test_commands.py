@@ -148,6 +148,8 @@ def test_history_rollback_and_removal(site: Site, tmp_path: Path) -> None:
     listed = json.loads(site.out("files", "list", "--json"))
     assert (listed["files"], listed["hosts"][0]["files"]["left_over"]) == ([], ["r.table"])
     assert site.indexes() == [ANN]
+    site.out("config", "set", "files/r.table.db", "text")
+    assert "absent" in site.out("files", "remove", "r.table.db")
     assert "there is no file r.table" in site.run("files", "get", "r.table").stderr
 
 

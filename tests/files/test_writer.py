@@ -104,8 +104,7 @@ def test_a_bad_file_replaces_nothing_and_others_are_written(folder: Path, name: 
 @pytest.mark.parametrize("name", ["a.table.db", "a.db", "changed", "../a.txt", "b/a.txt", ".txt", "-a.table", "a"])
 def test_other_names_are_not_written(folder: Path, name: str) -> None:
     assert "is no name of a shared file" in problems(Writer(folder), {name: TABLE})[name]
-    assert sorted(inodes(folder)) == ["changed", "changed.db"]
-    assert (folder / "changed").read_text() == ""
+    assert not inodes(folder)
     assert sorted(inodes(folder.parent)) == ["bin", "shared"]
 
 
@@ -163,6 +162,15 @@ def test_a_host_without_postfix_writes_only_plain_files(folder: Path, tools: Pat
     }
     assert (folder / "b.txt").read_text() == OTHER
     assert not (folder / "a.table").exists()
+
+
+def test_plain_files_need_no_main_cf(folder: Path, tools: Path) -> None:
+    for name in ("postmap", "postconf"):
+        fatal = f"{name}: fatal: open /etc/postfix/main.cf: No such file or directory"
+        (tools / name).write_text(f"#!/bin/sh\necho {fatal} >&2; exit 1\n")
+    found = problems(Writer(folder), {"a.cidr": TABLE, "b.txt": OTHER})
+    assert found == {"a.cidr": "a.cidr: postmap: fatal: open /etc/postfix/main.cf: No such file or directory"}
+    assert list(inodes(folder)) == ["b.txt"]
 
 
 def test_files_beyond_the_limit_do_not_displace_others(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
