@@ -14,6 +14,7 @@ from tests.support.checkout import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "cli.md"
 WIDTH = 100
+IMPLIED = ("[OPTIONS]", "COMMAND [ARGS]...", "[COMMAND] [ARGS]...")
 HEADER = """# Commands
 
 Generated from the commands' own help by `python -m docs.generators.cli_page --write`. Exit codes: [exit-codes.md](exit-codes.md).
@@ -43,7 +44,7 @@ def page(main: click.Command) -> str:
     parts = [HEADER]
     for context, path, options in found:
         common = [f"[{names}]" for names, text in options if shared.get(names) == text]
-        arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
+        arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece not in IMPLIED]
         level = "##" if path.count(" ") < 2 else "###"
         parts.append(f"{level} {path.removeprefix('raftcluster ')}\n")
         if usage := " ".join([*arguments, *common]):
