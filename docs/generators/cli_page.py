@@ -19,6 +19,7 @@ HEADER = """# Commands
 
 Generated from the commands' own help by `python -m docs.generators.cli_page --write`. Exit codes: [exit-codes.md](exit-codes.md).
 Below a command's name stand its arguments, and in brackets the [options that it shares](#shared-options) with others.
+All commands but `serve` and `completion` have `--json`. An option of `serve`, such as `--log-level`, is also a variable, `RAFTCLUSTER_LOG_LEVEL`.
 """
 
 
@@ -41,9 +42,11 @@ def page(main: click.Command) -> str:
     uses = Counter(option for _, _, options in found for option in options)
     # One name can have several meanings: only its most frequent one is shared.
     shared = {names: text for (names, text), count in reversed(uses.most_common()) if count > 1}
+    flags = Counter(names.split()[0] for names in shared)
+    brief = {names: names if flags[names.split()[0]] > 1 else names.split()[0] for names in shared}
     parts = [HEADER]
     for context, path, options in found:
-        common = [f"[{names}]" for names, text in options if shared.get(names) == text]
+        common = [f"[{brief[names]}]" for names, text in options if shared.get(names) == text]
         arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece not in IMPLIED]
         level = "##" if path.count(" ") < 2 else "###"
         parts.append(f"{level} {path.removeprefix('raftcluster ')}\n")
@@ -56,9 +59,12 @@ def page(main: click.Command) -> str:
 
 
 def _options(context: click.Context) -> list[tuple[str, str]]:
-    """The names and the help of a command's options, without `--help`."""
+    """The names and the help of a command's options, without what the page's header says of all."""
     records = (each.get_help_record(context) for each in context.command.params if isinstance(each, click.Option))
-    return [(names, " ".join(text.split())) for names, text in filter(None, records)]
+    options = [(names, " ".join(text.split())) for names, text in filter(None, records) if names != "--json"]
+    if context.info_name == "serve":
+        return [(names, re.sub(r" \[env var: \w+\]|env var: \w+; ", "", text)) for names, text in options]
+    return options
 
 
 def _list(options: list[tuple[str, str]]) -> str:

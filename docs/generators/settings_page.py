@@ -53,7 +53,6 @@ Classes in `raftcluster.machines.config.rules`, all kinds of `Rejected` (exit co
 LIMITS = {
     "CONFIG_KEY_BYTES": "characters in a key",
     "CONFIG_VALUE_BYTES": "bytes in a value, packed as msgpack",
-    "CONFIG_INLINE_BYTES": "bytes in a value that is sent in one piece; a larger one is uploaded in parts first",
     "CONFIG_VALUE_ITEMS": "items in a value, nested ones included",
     "NESTING": "levels of nesting in a command, its own few included",
     "TRANSACTION_KEYS": "keys in one transaction",
@@ -63,8 +62,6 @@ LIMITS = {
     "HISTORY_REVISIONS": "versions kept of each key",
     "HISTORY_BYTES": "bytes of versions kept of each key; the newest version is always kept",
     "CONFIG_CHANGES": "changes kept in the log of all keys",
-    "CONFIG_UPLOAD_BYTES": "bytes of large values being uploaded",
-    "CONFIG_UPLOAD_SECONDS": "seconds until an abandoned upload is removed",
 }
 
 

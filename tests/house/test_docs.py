@@ -48,7 +48,15 @@ def test_an_option_of_several_commands_is_explained_once_unless_its_meaning_diff
     meanings = {"a": "Usual.", "b": "Usual.", "c": "Usual.", "d": "Other.", "e": "Other."}
     commands = [click.Command(name, params=[click.Option(["--x"], help=text)]) for name, text in meanings.items()]
     page = cli_page.page(click.Group(commands=commands))
-    assert (page.count("`[--x TEXT]`"), page.count("Usual."), page.count("Other.")) == (3, 1, 2)
+    assert (page.count("`[--x]`"), page.count("Usual."), page.count("Other.")) == (3, 1, 2)
+
+
+def test_the_reference_names_the_commands_without_json() -> None:
+    main = importlib.import_module("raftcluster.cli.main").main
+    commands = [context.command for context, _ in cli_page.commands(main, "raftcluster")]
+    leaves = [each for each in commands if not isinstance(each, click.Group)]
+    without = [f"`{each.name}`" for each in leaves if not any("--json" in param.opts for param in each.params)]
+    assert f"All commands but {' and '.join(without)} have `--json`" in cli_page.HEADER
 
 
 def test_the_configuration_is_documented_as_it_is() -> None:
