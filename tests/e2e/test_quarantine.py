@@ -28,7 +28,9 @@ smtpd_milters = inet:127.0.0.1:{MILTER_PORT}
 milter_default_action = tempfail
 milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
 """
-REINJECT = "127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o syslog_name=postfix/reinject\n"
+REINJECT = (
+    "lmtp unix - - n - - lmtp\n127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o syslog_name=postfix/reinject\n"
+)
 SENDER = "someone@example.org"
 RECIPIENT = f"box@{DOMAIN}"
 SPOOFED = {
