@@ -54,7 +54,7 @@ class Keeper:
     ) -> None:
         """Listen at `listen`; the caller starts `receiver` and `copies`. Raises `Rejected`, `Refusal` and the errors of the storage."""
         try:
-            from raftcluster.quarantine.receiver import Receiver
+            from raftcluster.quarantine.receiver import LmtpReceiver
         except ModuleNotFoundError as error:
             remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[quarantine]'"
             raise Refusal(f"the quarantine needs {error.name}", subject="quarantine", remedy=remedy) from error
@@ -69,7 +69,7 @@ class Keeper:
         self._naming = threading.Lock()
         self._full = self._loop = ""
         quarantine.attach(KEY, self.copies.open, SmtpDelivery(self._connect))
-        self.receiver = Receiver(listen, self.hold)
+        self.receiver = LmtpReceiver(listen, self.hold)
 
     def close(self) -> None:
         """Stop receiving. Idempotent."""

@@ -34,7 +34,7 @@ _LINE_BYTES: Final = 4 * limits.KIB
 """Of a command: it holds the longest address with all parameters."""
 
 
-class Receiver(Background):
+class LmtpReceiver(Background):
     """Listens from its creation on, and answers from `start` on. Raises `Rejected`, `AddressInUse`, `MissingPrivilege`."""
 
     def __init__(self, address: Address, hold: Hold) -> None:

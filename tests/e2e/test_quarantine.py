@@ -57,20 +57,11 @@ with smtplib.SMTP(host, int(port), local_hostname="client.example.org", timeout=
 class QuarantineNode(RaftNode):
     """A node with a quarantine, and a socket for the milter."""
 
-    def launch(self, *options: str) -> None:
-        own = (
-            "--policy",
-            "none",
-            "--workers",
-            str(self.directory / "workers.sock"),
-            "--quarantine",
-            "127.0.0.1:9779",
-        )
-        super().launch(*own, *options)
-
     def serve(self) -> str:
         """Returns when it has a leader. Postfix asks the milter, not the node."""
-        self.launch()
+        self.launch(
+            "--policy", "none", "--workers", str(self.directory / "workers.sock"), "--quarantine", "127.0.0.1:9779"
+        )
         eventually(self._ready, READY_SECONDS, f"{self.name} has a leader")
         return "permit"
 
