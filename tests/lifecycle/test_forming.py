@@ -18,6 +18,7 @@ from raftcluster import Refusal, Rejected, Roster, Service, Unavailable, limits
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.membership.joining import join
 from raftcluster.server.web.readiness import obstacle
+from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -116,6 +117,11 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     hosts.start(1)
     hosts.logged("for mx2: it is a member without a quorum")
     assert not hosts.has_node(1)
+    hosts.stop(2)
+    raftcluster.backup.recover(hosts.folder / "mx2", confirm="mail")
+    hosts.start(2)
+    assert hosts.formed() != cluster
+    assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
     stored = b"".join(each.read_bytes() for each in hosts.folder.glob("mx*/**/*") if each.is_file())
     assert SECRET.encode() not in stored and SECRET not in hosts.log.text + repr(hosts.roster(1))
 
@@ -163,7 +169,7 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
     raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=roster.hosts["mx1"])
     with raftcluster.Node.open(hosts.folder / "mx1", nameservers="none", roster=roster) as node:
 
-        def ask(name: str, origin: str = "", asker: Roster = roster) -> protocol.Answer:
+        def ask(name: str, origin: str = "", asker: Roster = roster) -> protocol.FormingAnswer:
             return protocol.ask(asker, roster.hosts["mx1"], origin, protocol.Question("mail", "", name, True))
 
         assert "mx4 is not on its list" in ask("mx4").text
@@ -235,6 +241,11 @@ def test_secrets_as_people_save_them(tmp_path: Path) -> None:
         with pytest.raises(Refusal, match="cannot be read") as raised:
             Roster.read("mail", "mx1", unreadable)
         assert SECRET not in str(raised.value)
+
+
+def test_serve_needs_all_three_settings(tmp_path: Path) -> None:
+    done = run(tmp_path, "serve", "--peers", "mx1")
+    assert done.returncode == 2 and "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr
 
 
 def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:

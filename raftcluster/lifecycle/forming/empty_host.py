@@ -22,7 +22,7 @@ from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
-from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, Answer, Question
+from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.cleanup import MARKER
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
@@ -113,9 +113,9 @@ class EmptyHost:
             self._wait(reasons or {first: "it is first in the list, and founds the cluster"})
         return None
 
-    def _survey(self) -> Iterator[tuple[str, Answer]]:
+    def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
         """The answers of all other hosts, as they arrive."""
-        answers: SimpleQueue[tuple[str, Answer]] = SimpleQueue()
+        answers: SimpleQueue[tuple[str, FormingAnswer]] = SimpleQueue()
         missing = self._roster.hosts.keys() - {self._name}
 
         def ask(name: str) -> None:
@@ -129,15 +129,15 @@ class EmptyHost:
                 missing.remove(name)
                 yield name, answer
 
-    def _ask(self, name: str, question: Question) -> Answer:
+    def _ask(self, name: str, question: Question) -> FormingAnswer:
         try:
             return protocol.ask(self._roster, self._roster.hosts[name], self._listen[0], question)
         except Unavailable as error:
-            return Answer(WAIT, f"{error.message} (does it run, with this host on its list?)")
+            return FormingAnswer(WAIT, f"{error.message} (does it run, with this host on its list?)")
         except RaftclusterError as error:
             if error.code == OTHER_SECRET:  # A member records each refusal.
                 self._pause = limits.FORMING_RETRY_SECONDS
-            return Answer(WAIT, str(error))
+            return FormingAnswer(WAIT, str(error))
 
     def _request(self) -> Question:
         attempt = read_object(self._path / "join.json") or {}
@@ -169,7 +169,7 @@ class EmptyHost:
                 directory.remove("join.json")
         bootstrap.init(self._path, cluster=self._roster.name, author=self._name, **self._own())
 
-    def _join(self, name: str, invited: Answer) -> None:
+    def _join(self, name: str, invited: FormingAnswer) -> None:
         def progress(text: str) -> None:
             if self._is_stopped():
                 raise Unavailable("this host is stopping")
@@ -208,13 +208,13 @@ class EmptyHost:
         except Rejected as error:
             stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
 
-    def _decide(self, question: Question) -> Answer:
+    def _decide(self, question: Question) -> FormingAnswer:
         if question.listing != self._roster.listing:
             lists = f"{self._roster.listing} there, {question.listing} here"
-            return Answer(WAIT, f"the lists differ: {lists} (give every host the same peers, in the same order)")
+            return FormingAnswer(WAIT, f"the lists differ: {lists} (give every host the same peers, in the same order)")
         if not is_empty(self._path):
-            return Answer(WAIT, "it has just got a node")
-        return Answer(WAIT, destroyed) if (destroyed := self._tombstone()) else Answer(EMPTY, self._name)
+            return FormingAnswer(WAIT, "it has just got a node")
+        return FormingAnswer(WAIT, destroyed) if (destroyed := self._tombstone()) else FormingAnswer(EMPTY, self._name)
 
     def _tombstone(self) -> str:
         """The reason not to found a cluster of this name again, as a restarted container would; empty if there is none."""

@@ -37,6 +37,8 @@ OTHER_SECRET: Final = "other-secret"
 
 
 class Question(NamedTuple):
+    """The settings and the name of the empty host."""
+
     cluster: str
     listing: str
     name: str
@@ -46,14 +48,16 @@ class Question(NamedTuple):
     node_id: str = ""
 
 
-class Answer(NamedTuple):
+class FormingAnswer(NamedTuple):
+    """The state of the host that was asked."""
+
     state: str
     text: str = ""
     """For `EMPTY` the host's name, for `INVITED` the token's id, for `WAIT` the reason."""
     root_hash: bytes = b""
 
 
-def ask(roster: Roster, address: Address, origin: str, question: Question) -> Answer:
+def ask(roster: Roster, address: Address, origin: str, question: Question) -> FormingAnswer:
     """The proven answer of the host at `address`. Raises `Rejected` (code `OTHER_SECRET`), and as `dial_any_cluster` does."""
     with closing(dial_any_cluster(address, origin)) as stream:
         challenge = field(stream.receive(), "nonce", bytes)
@@ -68,16 +72,18 @@ def ask(roster: Roster, address: Address, origin: str, question: Question) -> An
         raise error
     answered, proof = expect(field(reply, "answer", list), (bytes, bytes))
     _check(proof, roster.digest("answer", *exchange, answered))
-    return Answer(*expect(unpack(answered), (str, str, bytes)))
+    return FormingAnswer(*expect(unpack(answered), (str, str, bytes)))
 
 
-def answer(roster: Roster, stream: Stream, challenge: bytes, form: Value, decide: Callable[[Question], Answer]) -> None:
+def answer(
+    roster: Roster, stream: Stream, challenge: bytes, form: Value, decide: Callable[[Question], FormingAnswer]
+) -> None:
     """Send what `decide` answers to a proven question about the same cluster. Raises `Rejected`, and as the stream does."""
     asked, proof = expect(form, (bytes, bytes))
     exchange = [challenge, certificate_hash(stream.certificate or b""), asked]
     _check(proof, roster.digest("question", *exchange))
     question = Question(*expect(unpack(asked), (bytes, str, str, str, bool, str, str))[1:])
-    other = Answer(WAIT, f"the cluster's name is {roster.name} there, and {question.cluster} here")
+    other = FormingAnswer(WAIT, f"the cluster's name is {roster.name} there, and {question.cluster} here")
     answered = pack([*(decide(question) if question.cluster == roster.name else other)])
     stream.send({"answer": [answered, roster.digest("answer", *exchange, answered)]})
 

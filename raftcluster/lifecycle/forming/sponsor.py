@@ -17,7 +17,7 @@ from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.host import Host
 from raftcluster.hosts.firewall.table import nft_address
 from raftcluster.lifecycle.forming import protocol
-from raftcluster.lifecycle.forming.protocol import INVITED, MEMBER, WAIT, Answer, Question
+from raftcluster.lifecycle.forming.protocol import INVITED, MEMBER, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.api import INVITE_SECONDS, Members, administer, read, unfounded
 from raftcluster.membership.joining.admission import generation_progress, peer_host
@@ -27,7 +27,10 @@ from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.transport.certificates import certificate_hash
 from raftcluster.transport.stream import Stream
 
-WAY_OUT: Final = "if a member has lost its data: run raftcluster recover on one of the others, and empty the rest"
+WAY_OUT: Final = (
+    "if one has lost its data for good: run raftcluster recover on one of the others, and empty the rest; "
+    "if recover finds no state on any host, empty all"
+)
 
 
 class Sponsor(Background):
@@ -79,21 +82,23 @@ class Sponsor(Background):
             self.unfinished, self._settled_at = "", time.monotonic()
             self._was_complete = len(voters) >= len(self._roster.hosts)
 
-    def _decide(self, source: str, question: Question) -> Answer:
+    def _decide(self, source: str, question: Question) -> FormingAnswer:
         name = question.name
         if name not in self._roster.hosts:
-            return Answer(WAIT, f"{name} is not on its list {self._roster.listing}; add it there, and restart it")
+            return FormingAnswer(
+                WAIT, f"{name} is not on its list {self._roster.listing}; add it there, and restart it"
+            )
         if source not in self._roster.addresses(name):
-            return Answer(WAIT, f"it sees this host as {source}, which is no address of {name}; see --listen")
+            return FormingAnswer(WAIT, f"it sees this host as {source}, which is no address of {name}; see --listen")
         if not question.wants_token:
-            return Answer(MEMBER)
+            return FormingAnswer(MEMBER)
         try:
             with self._inviting:
                 return self._invite(question, source)
         except RaftclusterError as error:
-            return Answer(WAIT, str(error))
+            return FormingAnswer(WAIT, str(error))
 
-    def _invite(self, question: Question, source: str) -> Answer:
+    def _invite(self, question: Question, source: str) -> FormingAnswer:
         name = question.name
         try:
             view, earlier = self._host.query(
@@ -106,30 +111,30 @@ class Sponsor(Background):
                 deadline=limits.FORMING_SECONDS,
             )
         except Unavailable:
-            return Answer(WAIT, f"it is a member without a quorum; start the other members, or {WAY_OUT}")
+            return FormingAnswer(WAIT, f"it is a member without a quorum; start the other members, or {WAY_OUT}")
         if view.active is None:
             raise unfounded()
         if view.facts and view.facts.name != self._roster.name:
-            return Answer(WAIT, f"it is a member of cluster {view.facts.name}, not of {self._roster.name}")
+            return FormingAnswer(WAIT, f"it is a member of cluster {view.facts.name}, not of {self._roster.name}")
         root_hash, member = certificate_hash(view.active.root), view.named(name)
         token = protocol.token(self._roster, name, question.token_id, root_hash)
         if earlier is not None and earlier.public_key == token.public_key() and not earlier.revoked:
             is_open = member is None and earlier.used_by is None and earlier.expires > view.time
             if is_open or (member is not None and member.node_id == question.node_id and _is_certified(view, member)):
-                return Answer(INVITED, token.id, root_hash)
+                return FormingAnswer(INVITED, token.id, root_hash)
         if member is not None:
             since = self._unlinked_since.get(member.node_id)
             if since is None:
-                return Answer(WAIT, f"a member with the name {name} is running")
+                return FormingAnswer(WAIT, f"a member with the name {name} is running")
             if member.node_id != question.node_id and time.monotonic() - since < limits.REPLACE_SECONDS:
-                return Answer(
+                return FormingAnswer(
                     WAIT, f"the former {name} is replaced when it has been away for {limits.REPLACE_SECONDS:g} s"
                 )
             self._members().remove(member.node_id, reason="its host has an empty data directory", author=name)
         token = protocol.token(self._roster, name, secrets.token_hex(8), root_hash)
         invite = ["invite", token.id, token.public_key(), name, int(INVITE_SECONDS), [source]]
         administer(self._host, invite, name, "it is listed, and has proven the secret")
-        return Answer(INVITED, token.id, root_hash)
+        return FormingAnswer(INVITED, token.id, root_hash)
 
 
 def _is_certified(view: ClusterView, member: Member) -> bool:

@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import statistics
+import threading
 import time
 from pathlib import Path
 
@@ -22,14 +23,19 @@ STEPS = ("", "founds cluster", "joins cluster", "forming: generation", "mx2 join
 
 def form(site: FormingHosts, draw: random.Random) -> float:
     """The seconds from the last start until the cluster is formed."""
+
+    def pause(longest: float) -> None:
+        """Draw the moment of a start or a kill."""
+        threading.Event().wait(draw.uniform(0, longest))
+
     for number in draw.sample(LISTED, len(LISTED)):
-        time.sleep(draw.uniform(0, 0.5))
+        pause(0.5)
         site.start(number)
     for step in sorted(draw.choices(STEPS, k=draw.randint(1, 3)), key=STEPS.index):
         site.wait_for(step)
-        time.sleep(draw.uniform(0, 0.3))
+        pause(0.3)
         site.kill(victim := draw.choice(LISTED))
-        time.sleep(draw.uniform(0, 0.5))
+        pause(0.5)
         site.start(victim)
     started = time.monotonic()
     site.formed()
