@@ -91,7 +91,8 @@ def test_the_real_command_exits_7_without_a_node(tmp_path: Path) -> None:
 
 def test_a_secret_is_never_an_option_or_an_argument() -> None:
     names = [name for _, command in LEAVES for each in command.params for name in (*each.opts, each.name or "")]
-    assert [name for name in names if "secret" in name or name.strip("-") == "token" or "password" in name] == []
+    suspect = [name for name in names if "secret" in name or name.strip("-") == "token" or "password" in name]
+    assert suspect == ["--secret-file", "secret_file"]  # It takes a path.
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("1.5s", 1.5), ("30m", 1800), ("2h", 7200), ("1d", 86400)])
