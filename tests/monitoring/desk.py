@@ -109,7 +109,7 @@ def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -
     expect(held.last).to_contain_text("Released by helpdesk")
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
-    shot.quantize(128, Image.Quantize.FASTOCTREE).save(picture, optimize=True)
+    shot.quantize(128).save(picture, optimize=True)
     assert picture.stat().st_size < 60_000
 
 

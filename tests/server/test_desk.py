@@ -18,6 +18,8 @@ from raftcluster import Service, limits
 from raftcluster.cli.main import main
 from raftcluster.errors import Rejected
 from raftcluster.greylist import records_api
+from raftcluster.machines.greylist.record import Record
+from raftcluster.machines.greylist.rules import Triplet, key_of
 from raftcluster.machines.quarantine.envelope import Envelope
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
@@ -130,6 +132,15 @@ def test_a_sender_that_reads_as_a_pattern_is_not_let_through(service: Service, w
     [row] = found(web, "waiting", recipient)
     assert "no ordinary sender" in web.desk("let-through", key=row["key"])
     assert service.node.greylist.lists.revision() == revision
+
+
+def test_mail_that_has_passed_is_given_without_addresses(service: Service, web: WebClient) -> None:
+    check(service.node, "pool@example.net", "hal@example.org")
+    now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
+    record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
+    service.node.greylist.records.put([[key_of(triplet), 0, record.pack()]])
+    passed, waiting = sorted(found(web, "waiting", "hal@"), key=len)
+    assert passed == {"mail": waiting["mail"], "time": now - 9000}
 
 
 def test_a_rule_of_the_administrator_stays(service: Service, web: WebClient) -> None:

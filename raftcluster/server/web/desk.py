@@ -143,7 +143,6 @@ class Desk:
         return {
             **{name: printable(part) for name, part in triplet._asdict().items()},
             "attempts": sum(deferred for _, deferred, _ in record.counters),
-            "seconds": (record.last - record.first) / 1000,
             "state": {ALLOWED: "Sender is let through", LISTED: "Must wait, by the administrator’s rule"}.get(rule, ""),
             "is_done": rule == ALLOWED,
         }

@@ -1,6 +1,6 @@
 // The help desk. Senders write nearly all that it shows, so every value is a text node.
 
-import { Refused, ask, byId, count, html, show, span } from "./elements.js";
+import { Refused, ask, byId, count, html, show } from "./elements.js";
 
 const ROWS = 100; // A search pauses after as many.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
@@ -43,6 +43,7 @@ function button(mail, outcome, label, name, values) {
     outcome.textContent = "One moment…";
     try {
       const done = await call(name, values);
+      outcome.className = "ok";
       outcome.textContent = done.text;
       if (document.activeElement === element) outcome.focus();
       element.replaceWith(html("span", { class: "ok" }, done.state));
@@ -66,7 +67,7 @@ function heldRow(mail) {
 }
 
 function waitingRow(mail) {
-  const details = `${count(mail.attempts, "attempt")} in ${span(mail.seconds)}, from ${mail.network}`;
+  const details = `${count(mail.attempts, "attempt")} from ${mail.network}`;
   return row(mail, "", details, ["Let through", "let-through", { key: mail.key }]);
 }
 
