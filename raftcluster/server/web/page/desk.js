@@ -73,6 +73,12 @@ function waitingRow(mail) {
 
 // --- searching
 
+// Rows that stay are not moved, so that they keep the focus while the search goes on.
+function place(list, rows) {
+  for (const each of [...list.children]) if (!rows.includes(each)) each.remove();
+  rows.forEach((each, n) => list.children[n] === each || list.insertBefore(each, list.children[n] ?? null));
+}
+
 // The node answers in parts. Of the rows about one mail the latest counts; a row without addresses says that the mail has passed.
 async function find(list, address, signal, found = new Map(), after = "") {
   const id = `${list}-mails`;
@@ -87,6 +93,7 @@ async function find(list, address, signal, found = new Map(), after = "") {
       part = await call(list, { address, after }, signal);
       for (const each of part.mails) if (!(found.get(each.mail)?.time > each.time)) found.set(each.mail, each);
       after = part.next;
+      place(byId(id), mails().map((each) => (each.element ??= LISTS[list](each))));
     } while (after && mails().length < enough);
     const sum = after ? `${count(mails().length, "mail")} so far; there may be more.` : mails().length ? `${count(mails().length, "mail")}.` : "None found.";
     note(part.warning ? "warning" : "", `${sum} ${part.warning}`);
@@ -94,7 +101,6 @@ async function find(list, address, signal, found = new Map(), after = "") {
     if (signal.aborted) return;
     note("critical", error.message);
   }
-  byId(id).replaceChildren(...mails().map((each) => (each.element ??= LISTS[list](each))));
   byId(`${id}-more`).hidden = !after;
   byId(`${id}-more`).onclick = () => find(list, address, signal, found, after);
 }
