@@ -22,13 +22,8 @@ from tests.support.checkout import ROOT
 PAGE = ROOT / "docs" / "logs-and-events.md"
 HEADER = """# Logs and events
 
-| | content | command |
-|---|---|---|
-| [mail log](#mail-log) | the decision on each recipient of each mail, on the host that made it | `raftcluster logs` |
-| [events](#events) | what happened to the host and its cluster | `raftcluster events` |
-| [audit](operate.md#changes-who-when-why) | who changed what, the same on all hosts | `raftcluster audit` |
-
-`logs` and `events` also work while the node is stopped. With `--json` they print one object per line. The mail log is neither
+`raftcluster logs` prints a host's decisions on mail, `events` what has happened to it and its cluster, and [`audit`](operate.md#changes-who-when-why) who
+changed what. The first two also work while the node is stopped. With `--json` they print one object per line. The mail log is neither
 replicated nor backed up, and is deleted with the data directory.
 
 Commands read and print local time (`TZ`). They take `18:30`, `yesterday`, `2026-12-19 18:30`, and times with an offset or `UTC`.
@@ -74,12 +69,8 @@ mx1# raftcluster config set --local local/maillog/export_ca /etc/ssl/siem-ca.pem
 mx1# raftcluster config set --local local/maillog/export tls://siem.example.org
 ```
 
-| | default port | delivery |
-|---|---|---|
-| `tls://` | 6514 | each entry at least once; after a broken connection up to a minute of entries is repeated |
-| `tcp://` | 601 | the same, unencrypted, with octet counting (RFC 6587) |
-| `udp://` | 514 | messages can be lost |
-| `system` | | to the journal or syslog of this host; journald drops messages beyond its `RateLimitBurst` |
+`tls://` (port 6514) and `tcp://` (601, with octet counting) deliver each entry at least once; a broken connection repeats up to a minute of them.
+`udp://` (514) can lose messages, and so can `system` beyond journald's `RateLimitBurst`.
 
 The journal stamps an entry when it arrives: the time of the decision is in `RAFTCLUSTER_TIME`.
 
