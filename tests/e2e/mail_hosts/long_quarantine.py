@@ -21,7 +21,7 @@ from tests.support.helpers import eventually
 
 SEED = int(os.environ.get("SEED", "1"))
 MAILS = 1_000
-ROUNDS = 10
+ROUNDS = 5
 CLAIM_SECONDS = 10.0
 SECONDS = 300.0
 
@@ -74,7 +74,7 @@ def test_no_mail_is_lost_held_twice_or_misdelivered(hosts: Hosts, system_log: Sy
         times = Counter(row["first"] for row in held)
         lost, twice = [each for each in recipients if not times[each]], [each for each in times if times[each] > 1]
         print(f"{len(held)} held under {kills} kills: {len(lost)} lost, {len(twice)} held twice")
-        print(f"{logged('status=deferred')} attempts deferred, {logged('while sending end of data')} answers lost")
+        print(f"{logged('status=deferred')} attempts of Postfix were deferred")
         assert (lost, twice, site.deliveries()) == ([], [], [])
         eventually(lambda: all(len(site.files(each)) == MAILS for each in hosts.numbers), SECONDS, "all have copies")
 

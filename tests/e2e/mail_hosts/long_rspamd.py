@@ -16,11 +16,12 @@ MARKED_BY_RSPAMD = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\nmilter_header
 RSPAMD_CONF = """\
 options {
     filters = "regexp";
-    url_tld = "${SHAREDIR}/effective_tld_names.dat";
+    url_tld = "${DBDIR}/suffixes";
     disable_hyperscan = true;
     disable_monitoring = true;
     dns { nameserver = ["127.0.0.1"]; }
 }
+lang_detection { languages_enable = ["en"]; }
 logging { type = "console"; level = "info"; }
 lua = "$RULESDIR/rspamd.lua";
 actions { add_header = 20; reject = 1000; }
@@ -42,6 +43,7 @@ def test_what_rspamd_marks_is_held_and_released_without_a_second_scan(
     with ExitStack() as stack:
         for number in (1, 2):
             (home := tmp_path / f"rspamd{number}").mkdir()
+            (home / "suffixes").write_text("org\ntest\n")  # The whole list takes long to compile.
             folders = [f"--var={name}={home}" for name in ("DBDIR", "RUNDIR", "LOGDIR")]
             command = ["rspamd", "--no-fork", "--insecure", "--config", str(configuration), *folders]
             stack.callback(hosts.start(number, f"rspamd mx{number}", command, home / "log").stop)

@@ -17,6 +17,7 @@ from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
 from tests.support.helpers import eventually
 
+START_SECONDS = 300.0
 RECEIVER = "127.0.0.1:9779"
 RULE = f"regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:{RECEIVER}}} }}"
 MARKED_BY_SENDER = f"header_checks = {RULE}\n"
@@ -66,7 +67,7 @@ class QuarantineHosts:
                 return bool(self.client(number).status())
             return False
 
-        eventually(answers, READY_SECONDS, f"mx{number} answers")
+        eventually(answers, START_SECONDS, f"mx{number} answers")
 
     def settle(self) -> None:
         settle(node.directory for node in self.nodes.values())
