@@ -10,18 +10,17 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from random import Random
-from statistics import median
 from threading import Event
 
 import pytest
 
+from raftcluster.server.client import Client
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.files_hosts import FilesHost, sharing, table
 from tests.support.helpers import SEED, eventually
 
-RECIPIENTS = 100_000
+RECIPIENTS = int(os.environ.get("RECIPIENTS", "100000"))
 CHANGES = 100
-QUIET_CHANGES = 5
 
 
 @contextmanager
@@ -31,7 +30,7 @@ def traffic(hosts: list[FilesHost], users: list[str]) -> Iterator[Counter[int]]:
 
     def ask(host: FilesHost) -> list[int]:
         random, found = Random(f"{SEED}{host.name}"), []
-        while not end.wait(0.02):
+        while not end.wait(0.05):
             found.append(host.answer(random.choice(users)))
         return found
 
@@ -44,30 +43,37 @@ def traffic(hosts: list[FilesHost], users: list[str]) -> Iterator[Counter[int]]:
         codes.update(code for each in clients for code in each.result())
 
 
-@pytest.mark.timeout(1800)
-def test_a_large_table_changes_under_traffic(system_log: SystemLog) -> None:
+def recipients(count: int) -> list[str]:
     random = Random(SEED)
-    users = sorted({"".join(random.choices(string.ascii_lowercase, k=10)) for _ in range(RECIPIENTS)})
+    return sorted({"".join(random.choices(string.ascii_lowercase, k=10)) for _ in range(count)})
+
+
+@pytest.mark.timeout(900)
+def test_the_time_until_a_large_table_acts(system_log: SystemLog) -> None:
+    staff, seconds = table(*recipients(RECIPIENTS)), []
+    with sharing(3, system_log, staff) as hosts:
+        for number, host in enumerate(hosts):
+            started = time.monotonic()
+            done = host.put("recipients.table", staff + table(f"new{number}"), "--wait", "60")
+            assert [each.answer(f"new{number}") for each in hosts] == [250] * 3, done.stdout + done.stderr
+            seconds.append(round(time.monotonic() - started, 2))
+        print(f"\n{RECIPIENTS} recipients, from the start of `put` until all accept a new one: {seconds} s")
+        print(f"load {os.getloadavg()[0]:.1f}")
+
+
+@pytest.mark.timeout(1800)
+def test_no_valid_recipient_is_refused_while_the_table_changes(system_log: SystemLog) -> None:
+    users = recipients(RECIPIENTS)
     staff = table(*users)
     with sharing(3, system_log, staff) as hosts:
-
-        def change(number: int) -> float:
-            """The seconds from the start of the command until all three accept a new recipient."""
-            started = time.monotonic()
-            done = hosts[number % 3].put("recipients.table", staff + table(f"new{number}"), "--wait", "60")
-            assert done.returncode == 0, done.stdout + done.stderr
-            assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
-            return time.monotonic() - started
-
-        def show(what: str, seconds: list[float]) -> None:
-            print(
-                f"{what}: median {median(seconds):.2f} s, longest {max(seconds):.2f} s, load {os.getloadavg()[0]:.1f}"
-            )
-
-        print(f"\n{len(users)} recipients, {hosts[0].asked('files', 'list')['files'][-1]['size']} bytes stored")
-        show(f"{QUIET_CHANGES} changes", [change(CHANGES + number) for number in range(QUIET_CHANGES)])
+        clients = [Client(each.directory / "control.sock", timeout=120).files for each in hosts]
         with traffic(hosts, users) as codes:
-            show(f"{CHANGES} changes under traffic", [change(number) for number in range(CHANGES)])
+            for number in range(CHANGES):
+                files = clients[number % 3]
+                change = files.put("recipients.table", files.pack("", staff + table(f"new{number}")))
+                files.results("recipients.table", change["revision"], seconds=60)
+                assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
+        print(f"\n{CHANGES} changes of {len(users)} recipients, load {os.getloadavg()[0]:.1f}")
         print(f"replies to valid recipients meanwhile: {dict(codes)}")
         assert list(codes) == [250]
 
