@@ -65,7 +65,7 @@ def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
     assert {web.get(path)[0] for path in ("/", "/page.js", "/desk.js", "/page.css")} == {200}
     assert {web.get(path, token)[0] for path in PRIVATE for token in ("", "é", web.token[:-1])} == {401}
     assert web.get("/../web/secret", web.token)[0] == 404
-    assert web.get("/overview", web.token, "POST")[0] == 405
+    assert web.get("/overview", web.token, "POST")[0] == web.get("/unknown", web.token, "POST")[0] == 405
 
 
 def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> None:

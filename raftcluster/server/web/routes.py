@@ -114,11 +114,12 @@ class RouteHandler(RequestHandler):
         route, token = self._routes.get(self.request.path.rstrip("/") or "/"), self._token()
         is_post = self.request.method == "POST"
         try:
-            if route is None:
+            if route is None and not is_post:
                 self._refuse(404, "no such address: there are /, /metrics, /live and /ready")
-            elif is_post != (route.method == "POST"):
-                self.set_header("Allow", route.method)
-                self._refuse(405, f"only {route.method}")
+            elif route is None or is_post != (route.method == "POST"):
+                allowed = "GET, HEAD" if is_post else "POST"
+                self.set_header("Allow", allowed)
+                self._refuse(405, f"only {allowed}")
             elif not route.scopes or (scope := self._scope(token)) in route.scopes:
                 arguments = (tokens.holder(token), self.request.body) if is_post and token else ()
                 self.write(await route.body(*arguments))
