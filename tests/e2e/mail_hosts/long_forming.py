@@ -8,6 +8,7 @@ import shutil
 import statistics
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -42,20 +43,25 @@ def form(site: FormingHosts, draw: random.Random) -> float:
     return time.monotonic() - started
 
 
-@pytest.mark.timeout(7200)
-def test_formings_under_kills(tmp_path: Path) -> None:
-    seconds = []
-    for run in range(FORMINGS):
-        with forming_hosts(tmp_path / str(run)) as site:
-            seconds.append(form(site, random.Random(f"{SEED}/{run}")))
-        print(f"seed {SEED}, forming {run}: one cluster after {seconds[-1]:.1f} s, load {os.getloadavg()[0]:.1f}")
-        shutil.rmtree(site.folder)
-    within = sum(each <= TARGET_SECONDS for each in seconds)
-    print(f"{within} of {FORMINGS} within {TARGET_SECONDS} s", end="; ")
-    print(f"median {statistics.median(seconds):.1f} s, longest {max(seconds):.1f} s")
+@pytest.fixture(scope="module")
+def seconds() -> Iterator[list[float]]:
+    """Of all formings; their summary is printed at the end."""
+    found: list[float] = []
+    yield found
+    if found:
+        within = sum(each <= TARGET_SECONDS for each in found)
+        print(f"\n{within} of {len(found)} within {TARGET_SECONDS} s", end="; ")
+        print(f"median {statistics.median(found):.1f} s, longest {max(found):.1f} s")
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.parametrize("run", range(FORMINGS))
+def test_forming_under_kills(tmp_path: Path, seconds: list[float], run: int) -> None:
+    with forming_hosts(tmp_path) as site:
+        seconds.append(form(site, random.Random(f"{SEED}/{run}")))
+    print(f"seed {SEED}, forming {run}: one cluster after {seconds[-1]:.1f} s, load {os.getloadavg()[0]:.1f}")
+
+
+@pytest.mark.timeout(600)
 def test_an_emptied_first_host_is_killed_while_it_replaces_itself(tmp_path: Path) -> None:
     with forming_hosts(tmp_path) as site:
         for number in LISTED:
