@@ -11,12 +11,15 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Locator, Page, expect
 
-from tests.monitoring.conftest import MARKUP, assert_accessible
+from tests.monitoring import chromium
+from tests.monitoring.chromium import MARKUP, assert_accessible
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import Cluster, Served
 from tests.support.smtp_server import SmtpServer
 from tests.support.web_client import WebClient, WebServed, hold
+
+browser, page = chromium.browser, chromium.page
 
 
 class MailHost(WebServed):

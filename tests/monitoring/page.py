@@ -6,10 +6,13 @@ from statistics import median
 
 from playwright.sync_api import Page, expect
 
-from tests.monitoring.conftest import MARKUP, assert_accessible
+from tests.monitoring import chromium
+from tests.monitoring.chromium import MARKUP, assert_accessible
 from tests.support.policy_client import PolicyClient
 from tests.support.served import Cluster
 from tests.support.web_client import WebClient
+
+browser, page = chromium.browser, chromium.page
 
 
 def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster: Cluster) -> None:

@@ -1,0 +1,46 @@
+"""Chromium, as fixtures for the files that need the extra `browser`. `conftest.py` is read without it, too."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from tests.support.web_client import WebClient
+
+FLAGS = "--disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync".split()
+NO_LOOK_UPS = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+MARKUP = "<img/src=x/onerror=alert(1)><u>" + "long" * 30
+expect.set_options(timeout=90_000)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[*FLAGS, NO_LOOK_UPS])
+
+
+@pytest.fixture
+def page(browser: Browser, web: WebClient) -> Iterator[Page]:
+    """It must have no script errors, and request nothing from elsewhere."""
+    faults: list[object] = []
+    with browser.new_context(ignore_https_errors=True) as context:
+        context.set_default_timeout(120_000)
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(error))
+        page.on("console", lambda line: "Content Security Policy" in line.text and faults.append(line.text))
+        page.on("request", lambda request: request.url.startswith(web.url) or faults.append(request.url))
+        yield page
+    assert faults == []
+
+
+def assert_accessible(page: Page) -> None:
+    for scheme, width in (("dark", 320), ("light", 1280)):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 900})
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        found = Axe().run(page)
+        assert not found.violations_count, found.generate_report()
