@@ -155,7 +155,7 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
 
 def _show_results(name: str, change: dict[str, Any], how: dict[str, Any], verb: str = "stored") -> None:
     remote = control(timeout=how["wait"] + limits.FILES_WAIT_SECONDS).files
-    hosts = remote.results(name, change["revision"], node=how["node"], seconds=how["wait"])
+    hosts = remote.results(name, change["revision"], node=how["node"], wait=how["wait"])
 
     def show(_: object) -> None:
         click.echo(f"{name} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}")

@@ -63,7 +63,7 @@ class SharedFiles:
     def start(self) -> None:
         """Begin to write, until the configuration is closed."""
         if self._writer is not None:
-            self._config.apply(PREFIX, self._writer.apply, every=limits.FILES_COMPARE_SECONDS, needs_quorum=True)
+            self._config.apply(PREFIX, self._writer.apply, lifetime=limits.FILES_COMPARE_SECONDS, needs_quorum=True)
 
     def status(self) -> OptionalStatus:
         """This part of the node's status. Never waits."""
@@ -121,10 +121,10 @@ class SharedFiles:
         return self._config.delete(key, node=node, reason=reason, author=author)
 
     def results(
-        self, name: str, revision: int, *, node: str | None = None, seconds: float = limits.FILES_WAIT_SECONDS
+        self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS
     ) -> list[HostResult]:
-        """Each host's result of the change of a file at `revision`. One that runs and has none after `seconds` is `late`."""
-        end, overrides = time.monotonic() + seconds, set() if node else set(self._config.keys(f"{NODES}/"))
+        """Each host's result of the change of a file at `revision`. One that runs and has none after `deadline` is `late`."""
+        end, overrides = time.monotonic() + deadline, set() if node else set(self._config.keys(f"{NODES}/"))
         entry = self._config.effective(PREFIX + name, node) if node else self._config.entry(PREFIX + name)
         done: Outcome = "written" if entry else "absent"
         while True:

@@ -10,6 +10,13 @@ from raftcluster.files import content
 from raftcluster.server.calls import ApiPart, declared
 
 
+def _results(
+    own: Any, /, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
+) -> Value:
+    """The answer comes after `wait` at the latest, so that cannot be the deadline of the call."""
+    return own.files.results(name, revision, node=node, deadline=wait)
+
+
 class RemoteFiles(ApiPart):
     """`Node.files` in another process: see `SharedFiles`."""
 
@@ -33,9 +40,9 @@ class RemoteFiles(ApiPart):
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> Value:
         """Stop sharing a file."""
 
-    @declared("files.results")
+    @declared("files.results", _results)
     def results(
-        self, name: str, revision: int, *, node: str | None = None, seconds: float = limits.FILES_WAIT_SECONDS
+        self, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
     ) -> Value:
         """Wait for each host's result of a change."""
 

@@ -40,12 +40,12 @@ class WorkerConfig(RemoteConfig):
 
     aregister, aload = twin(register), twin(load)
 
-    def apply(self, prefix: str, apply: Apply, *, every: float | None = None, needs_quorum: bool = False) -> None:
+    def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
         """See `Config.apply`. It runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged here, and
         are not in `reports`, which has one row per node."""
         check_prefix(prefix)
         self._client.connection()  # A closed worker is refused now, not on that thread.
-        self._reconciler.add(prefix, apply, every, needs_quorum=needs_quorum)
+        self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
         self._typed.check(changes)

@@ -10,6 +10,7 @@ from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.files.api import SharedFiles
 from raftcluster.greylist.api import Greylist
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.machines.config.machine import ConfigMachine
@@ -57,6 +58,7 @@ class LocalNode:
         self.id, self.name = self.host.id, self.host.name
         self.propose, self.submit, self.query = self.host.propose, self.host.submit, self.host.query
         self.config = Config(self.host, MemoryRows())
+        self.files = SharedFiles(self.config, None, lambda: {"members": []})
         self.greylist = Greylist(self.host)
         self.lease = Leases(self.host)
         self.notifications = Notifications(self.host)

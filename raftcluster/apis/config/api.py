@@ -214,15 +214,15 @@ class Config:
 
     aschemas = twin(schemas)
 
-    def apply(self, prefix: str, apply: Apply, *, every: float | None = None, needs_quorum: bool = False) -> None:
+    def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
         """Call `apply(values, revision)` with all values below `prefix` that apply on this node: at once, and after each change.
 
         It runs on a thread of this node and may get the same values twice. All nodes see its errors in `reports`; it is called
         again then, after 1 s and at growing intervals. The first call waits up to `CONFIG_CATCH_UP_SECONDS` for a quorum; without
-        one it gets the values that this node has, which may be old; with `needs_quorum` it waits on. With `every` it is also
+        one it gets the values that this node has, which may be old; with `needs_quorum` it waits on. With `lifetime` it is also
         called after so many seconds without a change.
         """
-        self._reconciler.add(prefix, apply, every, needs_quorum=needs_quorum)
+        self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """The progress of each member that has called `apply`."""

@@ -108,18 +108,18 @@ class ConfigReconciler:
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
 
-    def add(self, prefix: str, apply: Apply, every: float | None = None, *, needs_quorum: bool = False) -> None:
+    def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:
         """See `Config.apply`."""
         check_not_async("apply", apply)
-        if every is not None and not 0 < every < threading.TIMEOUT_MAX:
-            raise invalid("every", every, "give seconds, more than 0")
+        if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
+            raise invalid("lifetime", lifetime, "give seconds, more than 0")
         with self._lock:
             if self._thread is None and not self._closed.is_set():
                 name = f"raftcluster-config-{self._name}"
                 thread = threading.Thread(target=self._run, name=name, daemon=True)
                 thread.start()
                 self._thread = thread
-            self._targets.append(_Target(prefix, apply, every or math.inf, needs_quorum))
+            self._targets.append(_Target(prefix, apply, lifetime or math.inf, needs_quorum))
         self._wake.set()
 
     def troubles(self) -> dict[str, str]:

@@ -71,7 +71,7 @@ def test_no_valid_recipient_is_refused_while_the_table_changes(system_log: Syste
             for number in range(CHANGES):
                 files = clients[number % 3]
                 change = files.put("recipients.table", files.pack("", staff + table(f"new{number}")))
-                files.results("recipients.table", change["revision"], seconds=60)
+                files.results("recipients.table", change["revision"], wait=60)
                 assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
         print(f"\n{CHANGES} changes of {len(users)} recipients, load {os.getloadavg()[0]:.1f}")
         print(f"replies to valid recipients meanwhile: {dict(codes)}")
