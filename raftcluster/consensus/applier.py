@@ -184,11 +184,12 @@ class Applier:
             return [operations.rejection(error)] * len(operation.commands)
         machine, tables = found
         commands = operation.commands
-        if not isinstance(machine, GatedMachine) or not hasattr(machine, "apply_many"):
+        apply_many: ApplyMany | None = getattr(machine, "apply_many", None)
+        if apply_many is None or not isinstance(machine, GatedMachine):
             return self._run(machine.apply, commands, tables, stamp)
         results: list[Result] = []
         while len(results) < len(commands):
-            results += self._run_many(machine.apply_many, commands, len(results), tables, stamp)
+            results += self._run_many(apply_many, commands, len(results), tables, stamp)
             if len(results) < len(commands):
                 results += self._run(machine.apply, [commands[len(results)]], tables, stamp)
         return results

@@ -37,7 +37,7 @@ class Writer:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._written: dict[str, tuple[Value, dict[Path, Stamp]]] = {}
+        self._written: dict[str, tuple[Value, Mapping[Path, Stamp]]] = {}
         """By name: the value, and the source and index that were made of it. Empty at the start, so all is written once."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, left_over=[])
 
