@@ -27,7 +27,7 @@ def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
 @pytest.mark.parametrize("profile", [*PROFILES, *LIGHT])
 def test_the_first_seeds_of_the_long_run_keep_every_promise(profile: str) -> None:
     """`./run simulate --ci` has the others."""
-    for seed in range(10):
+    for seed in range(2):
         assert simulate(profile, seed).violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
 
 
