@@ -1,4 +1,4 @@
-"""The header of a held message as text. Its sender wrote it: it may be malformed, and whoever shows it must escape it."""
+"""The header of a held message as text. Its sender wrote it: it may be malformed, and the caller must escape it."""
 
 from __future__ import annotations
 
