@@ -36,6 +36,7 @@ class FilesHost(RaftNode):
         lines = lines.replace("/var/lib/raftcluster-files", str(self.shared))
         lines += "virtual_mailbox_maps = $relay_recipient_maps\nsmtpd_error_sleep_time = 0\n"
         lines += "smtpd_client_connection_count_limit = 0\n"
+        lines += "in_flow_delay = 0\n"  # Or each question takes a second, once 100 have brought no mail.
         self.postfix = Postfix(hosts, number, log, "permit", main=lines)
 
     def words(self, *arguments: str) -> list[str]:

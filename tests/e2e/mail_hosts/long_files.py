@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import statistics
 import string
 import time
 from collections import Counter
@@ -64,16 +65,18 @@ def test_the_time_until_a_large_table_acts(system_log: SystemLog) -> None:
 @pytest.mark.timeout(1800)
 def test_no_valid_recipient_is_refused_while_the_table_changes(system_log: SystemLog) -> None:
     users = recipients(RECIPIENTS)
-    staff = table(*users)
+    staff, seconds = table(*users), []
     with sharing(3, system_log, staff) as hosts:
         clients = [Client(each.directory / "control.sock", timeout=120).files for each in hosts]
         with traffic(hosts, users) as codes:
             for number in range(CHANGES):
-                files = clients[number % 3]
+                files, started = clients[number % 3], time.monotonic()
                 change = files.put("recipients.table", files.pack("", staff + table(f"new{number}")))
                 files.results("recipients.table", change["revision"], wait=60)
                 assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
+                seconds.append(time.monotonic() - started)
         print(f"\n{CHANGES} changes of {len(users)} recipients, load {os.getloadavg()[0]:.1f}")
+        print(f"until all accept the new one: median {statistics.median(seconds):.2f} s, longest {max(seconds):.2f} s")
         print(f"replies to valid recipients meanwhile: {dict(codes)}")
         assert list(codes) == [250]
 
