@@ -1,0 +1,76 @@
+"""Shared files and the quarantine while a released node leads, and after its upgrade."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.e2e.daemons.postfix import DOMAIN, Postfix
+from tests.e2e.mail_hosts.files_hosts import table
+from tests.e2e.mail_hosts.long_files import recipients
+from tests.e2e.mail_hosts.quarantine_hosts import MAIN_CF, MARKED_BY_SENDER, MASTER_CF, RECEIVER, QuarantineHosts
+from tests.e2e.node import RaftNode
+from tests.released.releases import RELEASES, install
+from tests.support.helpers import eventually
+
+ANN = f"ann@{DOMAIN}"
+
+
+class VersionedNode(RaftNode):
+    """Runs the release in the folder `installed`, or else this checkout."""
+
+    installed = ""
+
+    def words(self, *arguments):
+        return ["env", f"PYTHONPATH={self.installed}", "RAFTCLUSTER_NAMESERVERS=none", *super().words(*arguments)]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_released_leader_orders_tables_and_held_mail(release, hosts, system_log, tmp_path, tmp_path_factory):
+    site = QuarantineHosts(hosts, {each: VersionedNode(hosts, each, tmp_path) for each in hosts.numbers}, {})
+    old, second, third = site.nodes.values()
+    old.installed = install(release, tmp_path_factory.mktemp("released"))
+
+    def start_new(number):
+        site.nodes[number].launch("--quarantine", RECEIVER, "--files", str(tmp_path / f"shared{number}"))
+        site.wait(number)
+
+    with ExitStack() as stack:
+        for number, node in site.nodes.items():
+            site.postfix[number] = Postfix(
+                hosts, number, system_log, "permit", main=MAIN_CF + MARKED_BY_SENDER, master=MASTER_CF
+            )
+            stack.callback(site.postfix[number].close)
+            site.postfix[number].start()
+            stack.callback(node.stop)
+            if node is old:
+                old.init()
+                old.serve()
+            else:
+                node.join(old)
+                start_new(number)
+        site.settle()
+        assert "0.1.0" in old.said("version")
+        second.said("transfer", "mx1")
+
+        staff = table(*recipients(100_000))
+        put = second.said("files", "put", "recipients.table", "-", "--wait", "60", stdin=staff)
+        assert (put.count("written"), put.count("no folder")) == (2, 1), put
+        site.send(2, "held", ANN)
+        (row,) = eventually(lambda: site.held(1), what="the released node lists the message")
+        eventually(lambda: site.files(3), what="the third host has a copy")
+        assert old.command("quarantine", "release", row["id"], "1").returncode != 0
+        third.said("quarantine", "release", row["id"], "1")
+        site.postfix[3].delivered("held")
+        assert second.leader() == "mx1" and second.asked("status")["cluster_alarms"] == []
+
+        old.stop()
+        old.installed = ""
+        start_new(1)
+        eventually(lambda: site.files(1), what="the upgraded host has a copy")
+        eventually((tmp_path / "shared1/recipients.table").exists, what="the upgraded host has the table")
+        assert (tmp_path / "shared1/recipients.table").read_text() == staff
+        site.settle()
+        second.said("verify")
+        assert site.deliveries() == [("held", ANN)]
