@@ -20,6 +20,7 @@ from functools import partial
 from typing import BinaryIO, Final
 
 from raftcluster import limits
+from raftcluster.apis.quarantine.api import id_at
 from raftcluster.background import Background
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.host import Host
@@ -53,6 +54,10 @@ class Copies(Background):
         """The latest expiry of a message that was seen. All have one lifetime, so later captures sort after it."""
         self._wanted: set[str] = set()
         """The messages that each round asks for."""
+        self._postponed: set[str] = set()
+        """The recent ones that no member had at the last survey."""
+        self.overdue: list[str] = []
+        """The recent messages that were asked for in vain, and should be here by now."""
         self._orphans: dict[str, float] = {}
         """Id -> the monotonic time at which its file was first found without a record."""
         self.trouble = ""
@@ -111,6 +116,7 @@ class Copies(Background):
                 else:
                     self._find_lacking(self._cursor)
                     self._fetch()
+                self.overdue = sorted(_recent(self._wanted | self._postponed, limits.QUARANTINE_COPY_SECONDS))
                 known = sources
             except RaftclusterError as error:
                 log.debug("the copies of held messages have to wait: %s", error)
@@ -120,13 +126,14 @@ class Copies(Background):
 
     def _survey(self) -> None:
         """Compare all records with all files."""
-        files = self._store.ids()
+        files, self._postponed = self._store.ids(), set()
         recorded = self._find_lacking(b"")
         with suppress(Unavailable):  # Without a quorum nothing is deleted, but copies are still made.
             self._sweep([ident for ident in files if ident not in recorded])
         if self._fetch():
             if self._wanted and self._sources():
                 log.warning("%d held messages are on no member that is linked", len(self._wanted))
+            self._postponed = _recent(self._wanted)
             self._wanted.clear()  # There may be 100,000 after a restore: they wait for the next survey.
             self.trouble = ""
 
@@ -224,6 +231,12 @@ class Copies(Background):
     def _rest(self, seconds: float = _REST_SECONDS) -> None:
         if self._closed.wait(seconds):
             raise Unavailable("the node is closed", subject=self._host.name)
+
+
+def _recent(ids: Iterable[str], least_age: float = 0.0) -> set[str]:
+    """Those of the last day. Older ones raise no alarm: after the loss of all disks it would last for a month."""
+    first, last = (id_at(int((time.time() - age) * 1000)) for age in (limits.QUARANTINE_MISSED_SECONDS, least_age))
+    return {ident for ident in ids if first < ident < last}
 
 
 def _read_expiries(start: bytes, tables: ReadTables, now: int) -> list[bytes]:

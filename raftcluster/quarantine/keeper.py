@@ -107,7 +107,13 @@ class Keeper:
             full = (
                 f"the quarantine uses {store.size} of {store.limit} bytes: discard messages, or raise --quarantine-size"
             )
-        return {code: text for code, text in (("quarantine-full", full), ("quarantine-loop", self._loop)) if text}
+        alarms = {"quarantine-full": full, "quarantine-loop": self._loop}
+        if overdue := self.copies.overdue:
+            alarms["quarantine-copies"] = (
+                f"no linked member has sent {len(overdue)} of the last day's held messages, such as {overdue[0]}: "
+                "start the host that took them with --quarantine; if they are lost, discard them"
+            )
+        return {code: text for code, text in alarms.items() if text}
 
     def _put(self, envelope: Envelope, digest: bytes, message: bytes) -> str:
         *sender, recipients = envelope.values()

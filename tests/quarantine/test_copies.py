@@ -116,6 +116,33 @@ def test_a_member_without_the_option_is_not_asked_and_a_full_one_still_reads(clu
         assert [stream.receive() for _ in range(5)] == [b"", b"", b"", b"Subject", b""]
 
 
+@pytest.mark.parametrize("cause", ["failure", "loss"])
+def test_a_message_that_is_on_one_disk_or_on_none_is_an_alarm(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    def alarm() -> str:
+        return str(cluster[1].status()["alarms"].get("quarantine-copies", ""))
+
+    def fail(*arguments: object) -> None:
+        raise Unavailable("the line is bad")
+
+    monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", 0.0)
+    with monkeypatch.context() as broken:
+        broken.setattr(copies, "_receive", fail)
+        ident = hold(cluster[0], "not copied")
+        if cause == "loss":
+            (store(cluster[0]).folder / ident).unlink()
+            broken.undo()
+            broken.setattr(limits, "QUARANTINE_SURVEY_SECONDS", 0.0)
+            cluster.stop(1)
+            cluster.start(1)
+        assert ident in eventually(alarm, what="the alarm")
+        if cause == "loss":
+            cluster[2].quarantine.discard(ident)
+    eventually(lambda: not alarm(), what="the alarm ends")
+    assert (ident in store(cluster[1])) == (cause == "failure")
+
+
 def test_a_round_reads_only_new_records_and_none_of_an_embedding_program(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

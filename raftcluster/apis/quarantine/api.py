@@ -417,6 +417,11 @@ def _ident(id: str) -> bytes:
     return ident
 
 
+def id_at(milliseconds: int) -> str:
+    """The id that comes before all that `new_id` has made since that time."""
+    return milliseconds.to_bytes(_TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()
+
+
 def cut(text: str) -> str:
     """The text as far as it fits a `reason` or a `detail`."""
     return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from raftcluster import limits
-from raftcluster.apis.quarantine.api import Details, original_address
+from raftcluster.apis.quarantine.api import Details, id_at, original_address
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.greylist.idn import spellings_of
@@ -27,14 +27,7 @@ from raftcluster.machines.greylist.lists.rules import ALLOW, SENDER, normal_patt
 from raftcluster.machines.greylist.record import Record
 from raftcluster.machines.greylist.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.machines.greylist.selection import Selection
-from raftcluster.machines.quarantine.machine import (
-    ID_BYTES,
-    AlreadyDelivered,
-    Claimed,
-    DeliveryFailed,
-    Tampered,
-    UnknownMessage,
-)
+from raftcluster.machines.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.node.activity import printable
 from raftcluster.node.node import Node
 from raftcluster.server.web.readiness import has_leader
@@ -187,7 +180,7 @@ class Desk:
         now = int(time.time() * 1000)
         if after and not re.fullmatch(r"\d{1,14}:\w+:\w+", after, re.ASCII):
             raise Declined(_MALFORMED)
-        start, last, position = after.split(":") if after else (str(now - _HOUR_MS), "z", _id_at(now - _HOUR_MS))
+        start, last, position = after.split(":") if after else (str(now - _HOUR_MS), "z", id_at(now - _HOUR_MS))
         pages = [self._node.quarantine.list(position, address=each) for each in search.spellings]
         rows, position = list[Row](), pages[0].next
         for ident in sorted({each.id for page in pages for each in page.messages if each.id <= last}):
@@ -199,7 +192,7 @@ class Desk:
         if "" < position < last:
             return rows, f"{start}:{last}:{position}"
         earlier = max(0, int(start) - max(now - int(start), _HOUR_MS))
-        return rows, f"{earlier}:{_id_at(int(start))}:{_id_at(earlier)}" if int(start) else ""
+        return rows, f"{earlier}:{id_at(int(start))}:{id_at(earlier)}" if int(start) else ""
 
     def _headers(self, author: str, id: str) -> Row:
         headers = self._node.quarantine.headers(id)
@@ -247,11 +240,6 @@ def _sender_pattern(sender: bytes) -> str:
         if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:
             return pattern
     raise Declined("This mail has no ordinary sender address, so it must wait. It arrives if its server tries again.")
-
-
-def _id_at(milliseconds: int) -> str:
-    """The id that comes before those of the messages captured since then."""
-    return f"{milliseconds:012x}".ljust(2 * ID_BYTES, "0")
 
 
 def _held_rows(message: Details, search: _Search) -> list[Row]:
