@@ -18,7 +18,7 @@ Message = dict[str, Any]
 """`type`, and the fields that `check` knows for it."""
 
 ADDED = ("evidence", "compare", "digests", "alarms")
-"""Types that release 0.1 does not know. A node's hello announces them as `messages`, and each is sent only to peers that do."""
+"""Types that release 920e69e does not know. A node's hello announces them as `messages`, and each is sent only to peers that do."""
 
 _Check = Callable[[Any], bool]
 

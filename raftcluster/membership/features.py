@@ -34,7 +34,7 @@ from raftcluster.membership.tables import FACTS, ClusterView, WritableClusterTab
 ON_REQUEST: Final = "raftcluster."
 """The prefix of features that are reported only on request."""
 ASSUMED: Final = "assumed_features"
-"""In node.json: the embedder's features in a backup that was restored without `features`. Programs written for release 0.1 name
+"""In node.json: the embedder's features in a backup that was restored without `features`. Programs written for release 920e69e name
 none for a restored cluster, so they are assumed to support these, with an alarm, until one names its features."""
 NAMES: Final = 64
 """The maximum number of features that one program supports."""

@@ -466,7 +466,7 @@ def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Valu
 
 
 CALLS_0_1: Final = {name: Call(name, None, _lease_rows) for name in ("lease.get", "lease.scan")}
-"""Calls of workers of release 0.1.0, instead of `query`."""
+"""Calls of workers of release 920e69e, instead of `query`."""
 
 
 class _Answer(NamedTuple):

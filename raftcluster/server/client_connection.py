@@ -71,7 +71,7 @@ class ClientConnection(Receiver):
         self._since = clock()
         """The time at which the connection or the current frame began, or the client stopped reading."""
         self._is_0_1 = False
-        """The client has release 0.1.0: see `control_protocol_0_1`."""
+        """The client has release 920e69e: see `control_protocol_0_1`."""
         self._unread = 0
         """Items that such a client has not read; it does not send MORE."""
 

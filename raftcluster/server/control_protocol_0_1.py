@@ -1,4 +1,4 @@
-"""The command protocol of release 0.1.0 on the control socket, kept for its clients. Pure.
+"""The command protocol of release 920e69e on the control socket, kept for its clients. Pure.
 
 During a package upgrade, commands of one release reach a node of the other, so nodes and clients both still support it.
 

@@ -49,7 +49,7 @@ lock() {{
         [ "$(stat -L -c %i /proc/self/fd/9)" != "$(stat -c %i "$prefix/lock" 2>/dev/null)" ] || [ ! -f "$prefix/before" ] || break
     done
 }}
-load_unit() {{ # Release 0.1 reports no readiness, and is active before an upgrade and after a rollback.
+load_unit() {{ # Release 920e69e reports no readiness, and is active before an upgrade and after a rollback.
     if grep -qx unit "$prefix/before" && [ -f {UNIT} ] && [ -d "$prefix/current" ]; then
         type=notify
         ls "$prefix"/current/venv/lib/*/site-packages/{READINESS} >/dev/null 2>&1 || type=exec
