@@ -35,8 +35,8 @@ mx1# raftcluster logs --since 2h --all-nodes
 2026-12-19 01:35:30+01:00  mx1.example.org  -  192.0.2.7  anna@example.net  box@example.org  Rejected  180  new
 ```
 
-The columns are time, node, `helo`, `client`, `sender`, `recipient`, `action`, `seconds_left` and `reason`. Entries have these fields; empty ones are
-left out:
+The columns are time, node, `helo`, `client`, `sender`, `recipient`, `action`, `seconds_left` and `reason`. `--follow` leaves out hosts that
+join meanwhile. Entries have these fields; empty ones are left out:
 
 | field | meaning |
 |---|---|
@@ -72,10 +72,12 @@ mx1# raftcluster config set --local local/maillog/export tls://siem.example.org
 `tls://` (port 6514) and `tcp://` (601, with octet counting) deliver each entry at least once; a broken connection repeats up to a minute of them.
 `udp://` (514) can lose messages, and so can `system` beyond journald's `RateLimitBurst`.
 
-The journal stamps an entry when it arrives: the time of the decision is in `RAFTCLUSTER_TIME`.
+The journal stamps an entry when it arrives: the time of the decision is in `SYSLOG_TIMESTAMP` and `RAFTCLUSTER_TIME`, and at the
+end of a message that is over a minute late, except in postgrey's format.
 
 A receiver that was down gets what it has missed, as long as the log keeps it. The export begins with the entries written after
-it was set. `raftcluster status` shows how far it is behind, and an alarm when it has failed for a minute.
+it was set. `raftcluster status` shows how far it is behind, and its state: `connecting`, `connected`, `blocked` by the receiver, or `waiting` to
+try again. A failure is an alarm after a minute.
 
 ```
 <21>1 2026-12-19T00:35:30.636975Z mx1.example.org raftcluster 20031 greylist-rejected [meta sequenceId="1"]

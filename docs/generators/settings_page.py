@@ -28,7 +28,7 @@ Set with `raftcluster greylist settings NAME=VALUE`, or `node.greylist.configure
 KEYS = """
 ## Configuration keys
 
-An embedding product registers its settings with their types; `raftcluster config schema` shows them.
+An embedding product registers its settings with their types; `raftcluster config schema` shows them. Greylist settings are not among these keys.
 
 | key | scope | set with |
 |---|---|---|
@@ -59,6 +59,7 @@ LIMITS = {
     "TRANSACTION_BYTES": "bytes in all values of a transaction",
     "TRANSACTION_ITEMS": "items in all values of a transaction",
     "SCHEMA_STEPS": "steps to validate a transaction against its schemas",
+    "CONFIG_UPLOAD_BYTES": "bytes of large values under way; abandoned ones count for ten minutes",
     "HISTORY_REVISIONS": "versions kept of each key",
     "HISTORY_BYTES": "bytes of versions kept of each key; the newest version is always kept",
     "CONFIG_CHANGES": "changes kept in the log of all keys",
