@@ -72,8 +72,8 @@ def _list(options: list[tuple[str, str]]) -> str:
 
 
 def _prose(text: str) -> str:
-    """A docstring in Markdown. Paragraphs that click does not wrap, marked with \\b, become blocks of code."""
-    return re.sub(r"\x08\n(.+?)(?=\n\n|\Z)", r"```\n\1\n```", inspect.cleandoc(text), flags=re.DOTALL)
+    """A docstring without the paragraphs marked with \\b: these are first steps, which the quick start has."""
+    return re.sub(r"\x08\n.+?(\n\n|\Z)", "", inspect.cleandoc(text), flags=re.DOTALL)
 
 
 if __name__ == "__main__":

@@ -21,8 +21,7 @@ error that names the cause and the remedy. `code` is stable (`error.code` in Pyt
 | 2 | | | The command line is wrong. Nothing was tried. |
 """
 FOOTER = """
-`raftcluster verify` exits with 5 when it found no damage and a member did not answer. `./run` of a checkout exits with 3 when
-root has to install packages first, and prints the command for it. `raftcluster health` has the
+`./run` of a checkout exits with 3 when root has to install packages first. `raftcluster health` has the
 [exit codes of monitoring plugins](../alarms.md#health-check).
 """
 

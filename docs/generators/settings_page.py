@@ -34,8 +34,7 @@ An embedding product registers its settings with their types; `raftcluster confi
 |---|---|---|
 | `a/b` | the whole cluster | `raftcluster config set` |
 | `nodes/NAME/a/b` | overrides `a/b` on the node NAME | `raftcluster config set --node NAME` |
-| `local/a/b` | this node only; never replicated or backed up | `raftcluster config set --local` |
-| `local/maillog/...` | this node's [mail log](../logs-and-events.md#mail-log) | `raftcluster config set --local` |
+| `local/a/b` | this node only, such as its [mail log](../logs-and-events.md#mail-log); never replicated or backed up | `raftcluster config set --local` |
 
 ## Limits
 
