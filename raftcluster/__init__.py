@@ -85,12 +85,10 @@ if typing.TYPE_CHECKING:
     from raftcluster.server.if_needed import missing_patterns as missing_patterns
     from raftcluster.lifecycle.backup.restore import restore as restore
     from raftcluster.lifecycle.bootstrap import (
-        import_bundle as import_bundle,
         init as init,
         join as join,
         request_certificate as request_certificate,
         verify_certificates as verify_certificates,
-        write_bundle as write_bundle,
     )
     from raftcluster.lifecycle.destruction import bury as bury
     from raftcluster.lifecycle.forming.roster import Roster as Roster
@@ -101,6 +99,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.machines.notifications.machine import Notification as Notification
     from raftcluster.machines.quarantine.envelope import Envelope as Envelope
     from raftcluster.membership.address_change import readdress as readdress
+    from raftcluster.membership.joining.join import import_bundle as import_bundle, write_bundle as write_bundle
     from raftcluster.native import EXTENSION_STATE as EXTENSION_STATE
     from raftcluster.node.alarms.health import NodeHealth as NodeHealth
     from raftcluster.node.mail_logs import read_logs as read_logs
@@ -137,7 +136,7 @@ _HOMES: typing.Final = {
     "raftcluster.hosts.search": "Wanted browse discover examine known_hosts",
     "raftcluster.lifecycle.backup.restore": "restore",
     "raftcluster.server.if_needed": "has_settings has_value listed_patterns missing_patterns",
-    "raftcluster.lifecycle.bootstrap": "existing_node import_bundle init join request_certificate verify_certificates write_bundle",
+    "raftcluster.lifecycle.bootstrap": "existing_node init join request_certificate verify_certificates",
     "raftcluster.lifecycle.destruction": "bury",
     "raftcluster.lifecycle.forming.roster": "Roster",
     "raftcluster.lifecycle.rejoin": "rejoin",
@@ -157,6 +156,7 @@ _HOMES: typing.Final = {
     "raftcluster.apis.quarantine.delivery": "SmtpDelivery",
     "raftcluster.machines.quarantine.envelope": "Envelope",
     "raftcluster.membership.address_change": "readdress",
+    "raftcluster.membership.joining.join": "import_bundle write_bundle",
     "raftcluster.node.mail_logs": "read_logs",
     "raftcluster.node.alarms.health": "NodeHealth",
     "raftcluster.node.node": "Node",

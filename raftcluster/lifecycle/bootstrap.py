@@ -25,21 +25,11 @@ from raftcluster.membership.address_change import is_wildcard
 from raftcluster.membership.certs import CertificateReport
 from raftcluster.membership.cleanup import is_marked
 from raftcluster.membership.joining import join as joining
-from raftcluster.membership.joining.join import Joined, JoinRequestFile, import_bundle, write_bundle
+from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import check_node, read_object
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
-
-__all__ = [
-    "existing_node",
-    "import_bundle",
-    "init",
-    "join",
-    "request_certificate",
-    "verify_certificates",
-    "write_bundle",
-]
 
 
 def init(

@@ -7,7 +7,7 @@ none is recorded again when the tables are a little older after a crash.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Self
 
@@ -59,10 +59,6 @@ class ObservedCluster:
             decided.event_id if decided else "",
             decided.reason if decided else "",
         )
-
-    def kept(self) -> dict[str, Any]:
-        """The state for JSON."""
-        return asdict(self)
 
 
 def changes(before: ObservedCluster, after: ObservedCluster) -> Iterator[Change]:

@@ -12,6 +12,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import asdict
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -161,7 +162,7 @@ class Auditor(Background):
             for name, fields in changes(self._last, seen):
                 self._recorder.note(name, **fields)
         self._last = seen
-        keep_progress(self._directory, FILE, seen.kept())
+        keep_progress(self._directory, FILE, asdict(seen))
 
     def _read(self) -> ObservedCluster | None:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
+from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -153,7 +154,7 @@ def test_a_node_that_slept_tells_it_all_at_once(told: Told) -> None:
 def test_no_look_holds_a_secret_or_a_key(told: Told) -> None:
     told.join(2)
     told.mint(2, [told.me, "n2"])
-    kept = repr(told.look().kept()) + repr(told.news())
+    kept = repr(asdict(told.look())) + repr(told.news())
     for held in ("kkkk", "csr", "PRIVATE", "CERTIFICATE"):
         assert held not in kept
 

@@ -142,7 +142,7 @@ def test_files_are_rotated_and_numbering_continues(tmp_path: Path) -> None:
     assert len(sizes) == limits.EVENT_LOGS + 1 and max(sizes) <= 1000
     numbers = [each["sequence"] for each in log.read(path)]
     assert numbers == list(range(numbers[0], 201)), "the newest, without a gap"
-    assert EventLog(path).sequence == 200
+    assert log.last_sequence(path) == 200
 
 
 def test_a_failing_disk_is_reported_by_write_and_logged_by_note(

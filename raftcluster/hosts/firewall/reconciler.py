@@ -83,14 +83,12 @@ class FirewallReconciler(Background):
         resolve: Resolve,
         *,
         nft: Nft | None = None,
-        interval_s: float = INTERVAL_SECONDS,
     ) -> None:
         """`look` returns the wanted rules; it may raise `RaftclusterError` if the node does not know them yet."""
         super().__init__("firewall", close_seconds=CLOSE_SECONDS)
         self.table, self.port = table, port
         self._directory, self._look, self._note, self._resolve = directory, look, note, resolve
         self._nft = nft or Nft()
-        self._interval_s = interval_s
         self._known = self._stored()
         self._lock = threading.Lock()
         self._prepared: WantedRules | None = None
@@ -159,7 +157,7 @@ class FirewallReconciler(Background):
                 self.step()
             except RaftclusterError as error:
                 log.debug("the wanted rules are not known: %s", error)
-            self._wake.wait(self._interval_s)
+            self._wake.wait(INTERVAL_SECONDS)
 
     def _reconcile(self, table: NodeTable) -> KernelTable | None:
         """Make the kernel's table equal to `table`. Returns the one before."""

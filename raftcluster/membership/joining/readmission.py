@@ -51,7 +51,6 @@ class ReadmissionClient:
         hello: Mapping[str, Any],
         *,
         origin: Callable[[], str] = lambda: "",
-        clock: Callable[[], float] = time.time,
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> None:
         """`origin` returns the host at which this node listens."""
@@ -60,7 +59,6 @@ class ReadmissionClient:
         self._cluster_id = cluster_id
         self._node_id = node_id
         self._hello = hello
-        self._clock = clock
         self._is_stopping = is_stopping
 
     def attempt(self, peers: Iterable[Peer], presented: int) -> StoredTrust | None:
@@ -145,7 +143,7 @@ class ReadmissionClient:
             about = [self._cluster_id, self._node_id]
             message = proof_message(READMISSION_CONTEXT, about, (challenge, own), stream.peer_certificate, request)
             proofs = key_proofs(self._keystore.keys().values(), message)
-            now = int(self._clock() * 1000)
+            now = int(time.time() * 1000)
             stream.send({"returning": self._node_id, "nonce": own, "time": now, "request": request, "proofs": proofs})
             bundle = receive_bundle(stream, lambda text: log.info("readmission: %s", text))
             trust = bundle.store(self._keystore, self._node_id, known_part)

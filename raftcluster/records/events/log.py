@@ -25,22 +25,14 @@ from raftcluster.storage.directory import EVENTS, archive, refusals, sync_direct
 class EventLog:
     """The writer of one file. Thread: any. Raises `OSError` if the disk fails."""
 
-    def __init__(self, path: Path, *, limit_bytes: int = limits.EVENT_LOG_BYTES, kept: int = limits.EVENT_LOGS) -> None:
+    def __init__(self, path: Path, *, limit_bytes: int = limits.EVENT_LOG_BYTES) -> None:
         """Opens and creates nothing before the first `append`."""
         self.path = path
-        self._limit_bytes, self._kept = limit_bytes, kept
+        self._limit_bytes = limit_bytes
         self._lock = threading.Lock()
         self._descriptor: int | None = None
         self._sequence = 0
         self._size = 0
-
-    @property
-    def sequence(self) -> int:
-        """The number of the newest event."""
-        with self._lock:
-            if self._descriptor is None:
-                self._sequence = last_sequence(self.path)
-            return self._sequence
 
     def append(self, record: Mapping[str, Any]) -> int:
         """Write `record` durably, with the next number as its "sequence"; returns that number."""
@@ -89,7 +81,7 @@ class EventLog:
 
     def _rotate(self) -> None:
         self._shut()
-        for number in range(self._kept, 0, -1):
+        for number in range(limits.EVENT_LOGS, 0, -1):
             newer = _rotated(self.path, number - 1) if number > 1 else self.path
             if newer.exists():
                 newer.replace(_rotated(self.path, number))
