@@ -22,6 +22,7 @@ from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, S
 from weakref import WeakSet
 
 from raftcluster import forks
+from raftcluster.closing import Closing
 
 S = TypeVar("S")
 P = ParamSpec("P")
@@ -67,7 +68,7 @@ class Cursor(Protocol[T_co]):
         """Load more items. Returns None if `take` should be tried again. May wait."""
 
 
-class Iteration(Generic[T]):
+class Iteration(Closing, Generic[T]):
     """An iterator that waits for the next item. To end it, close it or leave its `with`.
 
     Thread: one thread iterates; `close` and `signal` may be called from any.
@@ -94,12 +95,6 @@ class Iteration(Generic[T]):
             idle = self._cursor.fetch()
             if idle is not None:
                 self._wake.wait(idle.seconds)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def signal(self) -> None:
         """Look for new items."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Self
+from typing import Final
 
 from raftcluster import limits
 from raftcluster.aio import Followers, Idle, Iteration
 from raftcluster.arguments import check_not_async, invalid
 from raftcluster.background import Background
+from raftcluster.closing import Closing
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 
@@ -59,7 +60,7 @@ class _Cursor:
         return None
 
 
-class LeaderCallback(Background):
+class LeaderCallback(Background, Closing):
     """The result of `on_leader`. To end the calls, close it or leave its `with`. Thread: any."""
 
     def __init__(self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object]) -> None:
@@ -72,12 +73,6 @@ class LeaderCallback(Background):
         self._passed: list[str | None] = []
         """The last argument, if there was a call."""
         self.start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def signal(self) -> None:
         """For `Followers`. It does nothing: the stream gets the signal."""

@@ -28,6 +28,7 @@ from raftcluster.apis.notifications.api import Notifications
 from raftcluster.apis.quarantine.api import Quarantine
 from raftcluster.arguments import check_not_async, invalid, to_names
 from raftcluster.background import Background
+from raftcluster.closing import Closing
 from raftcluster.codec import Value, plain_copy
 from raftcluster.consensus import messages, snapshots
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
@@ -146,7 +147,7 @@ class NodeSettings(TypedDict, total=False):
     """The limit of held messages on this host, in bytes."""
 
 
-class Node:
+class Node(Closing):
     """One running node. Use :meth:`open`. Every method is thread-safe.
 
     Errors of calls: `Unavailable` (not applied), `OutcomeUnknown` (may be), `Rejected` (never).
@@ -594,12 +595,6 @@ class Node:
                 self._role_changed.clear()
         except RaftclusterError as error:
             log.info("leadership was not handed over: %s", error)
-
-    def __enter__(self) -> Node:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     @property
     def failure(self) -> RaftclusterError | None:

@@ -30,6 +30,7 @@ from raftcluster.aio import Followers
 from raftcluster.apis.leaders import LeaderCallback
 from raftcluster.apis.leases.api import Leases
 from raftcluster.arguments import check_deadline, invalid
+from raftcluster.closing import Closing
 from raftcluster.codec import Value
 from raftcluster.errors import Forked, MissingPrivilege, NotRunning, RaftclusterError, Unavailable
 from raftcluster.greylist.answer_sheet import AnswerSheet, check_mail, check_types, to_mails
@@ -47,7 +48,7 @@ from raftcluster.server.worker_config import WorkerConfig
 _CHECK: Final = Call(CHECK)
 
 
-class Worker(NodeApi):
+class Worker(NodeApi, Closing):
     """A node's API in another process of its host: `greylist`, `config`, `lease`, `notifications`, `quarantine`, and handles of objects.
 
     It connects with the first call, and again in a fork. Leases, streams and functions of `config.apply` stay with the parent.
@@ -148,12 +149,6 @@ class Worker(NodeApi):
         if connection is not None:
             connection.close()
             self.config.close()
-
-    def __enter__(self) -> Worker:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     # ---- for `NodeClient`
 

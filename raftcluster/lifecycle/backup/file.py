@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from raftcluster import limits
+from raftcluster.closing import Closing
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.consensus.snapshots import pack_chunk, unpack_chunk
@@ -204,7 +205,7 @@ def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
         raise
 
 
-class BackupReader:
+class BackupReader(Closing):
     """Reads a backup file once, from beginning to end. Use as a context manager. Thread: one at a time.
 
     Nothing of a block is returned before its sum is verified. Raises as `verify`.
@@ -229,10 +230,7 @@ class BackupReader:
             self._file.close()
             raise
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         self._file.close()
 
     def chunks(self) -> Iterator[Chunk]:

@@ -14,8 +14,9 @@ from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
+from raftcluster.closing import Closing
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.consensus import recovery, voter_set
 from raftcluster.consensus.applier import Applier
@@ -40,7 +41,7 @@ RECOVER: Final = "recover.json"
 """These files exist while the data directory is changed by the command of that name."""
 
 
-class StoppedNode:
+class StoppedNode(Closing):
     """The state of the node in `directory`, which the caller has locked. Use as a context manager. Thread: one.
 
     Only `found_cluster` and `reset_log` write. Raises `StorageFailed` for damaged stores, `DataVersion` if a state machine is
@@ -88,12 +89,6 @@ class StoppedNode:
                 migrator.on_entry()
         changes = [change for entry in tail if (change := voter_set.decode(entry[0])) is not None]
         self.voters = voter_set.fold(self.anchor.voters if self.anchor else founders, changes)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Idempotent."""
