@@ -451,7 +451,7 @@ class Node(Closing):
         self._undo.callback(part.close)
         return part
 
-    def _start(self, *parts: Background | Exclusions | ScheduledBackups | AlarmMonitor | None) -> None:
+    def _start(self, *parts: Background | Exclusions | ScheduledBackups | None) -> None:
         """Start those of the parts that this node has, and close them with it."""
         for part in filter(None, parts):
             part.start()

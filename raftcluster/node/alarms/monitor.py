@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from raftcluster import limits
 from raftcluster.apis.notifications.api import Notifications
+from raftcluster.background import Background
 from raftcluster.codec import Value
 from raftcluster.consensus import messages
 from raftcluster.consensus.runtime import Runtime
@@ -44,7 +45,7 @@ LOOKUP_AGAIN_SECONDS: Final = 3.0
 """The interval while a name or a link is missing."""
 
 
-class AlarmMonitor:
+class AlarmMonitor(Background):
     """Thread: any but the tick thread."""
 
     def __init__(
@@ -59,6 +60,7 @@ class AlarmMonitor:
         command: str | None,
     ) -> None:
         """`facts` is node.json; `record(event, **fields)` must not block."""
+        super().__init__("alarms")
         self._host, self._witness, self._sampler, self._directory = host, witness, sampler, directory
         self._facts, self._notifications, self._record, self._command = facts, notifications, record, command
         self._tracker = AlarmTracker(host.id, host.name, time.monotonic(), bool(command), self._read())
@@ -70,18 +72,11 @@ class AlarmMonitor:
         self._published: deque[AlarmChange] = deque()
         self._looked_up = time.monotonic()
         self._jobs: dict[str, threading.Thread] = {}
-        self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="raftcluster-alarms", daemon=True)
         witness.handlers["alarms"] = self._on_message
-
-    def start(self) -> None:
-        """Begin."""
-        self._thread.start()
 
     def close(self) -> None:
         """End, after a short wait for a command that runs."""
-        self._closed.set()
-        self._thread.join()
+        super().close()
         for job in self._jobs.values():
             job.join(CLOSE_SECONDS)
         if (ledger := self._tracker.ledger.to_value()) != self._saved:

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import threading
 import time
 from collections import deque
@@ -26,12 +25,14 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster import limits
+from raftcluster.background import Background
 from raftcluster.codec import Value
 from raftcluster.records.maillog import files
 from raftcluster.records.maillog.entry import DROPPED, LOG, MailLogEntry, parse
 from raftcluster.records.maillog.formats import Device
 from raftcluster.records.maillog.settings import MailLogSettings
 from raftcluster.records.maillog.target import ExportTarget, connect
+from raftcluster.storage.directory import replace_file
 from raftcluster.transport import outbound, sockets
 from raftcluster.transport.sockets import Socket
 
@@ -57,11 +58,12 @@ class _Group(NamedTuple):
     """The connection's bytes up to the last entry."""
 
 
-class Exporter:
+class Exporter(Background):
     """Thread: `wake` from any, the other methods from any but the tick thread."""
 
     def __init__(self, folder: Path, device: Device, settings: MailLogSettings, durable: Callable[[], int]) -> None:
         """`durable()` is the number up to which entries may leave the node. The first export begins with the next entry."""
+        super().__init__("export")
         self._folder, self._device, self._settings, self._durable = folder, device, settings, durable
         self._saved: int | None = None
         self._resumed = False
@@ -74,17 +76,10 @@ class Exporter:
         self._counts = {"exported": 0, "lost": 0, "connections": 0}
         self._failing_since: float | None = None
         self._next_save = 0.0
-        self._wake = threading.Event()
         self._changed = threading.Event()
         """The settings have changed, or the exporter is closed: the connection ends."""
-        self._closing = threading.Event()
         self._dialling: Socket | None = None
-        self._thread = threading.Thread(target=self._run, name="raftcluster-export", daemon=True)
-        self._thread.start()
-
-    def wake(self) -> None:
-        """Look for new entries."""
-        self._wake.set()
+        self.start()
 
     def configure(self, settings: MailLogSettings) -> None:
         """Use other settings from now on."""
@@ -117,20 +112,20 @@ class Exporter:
 
     def close(self) -> None:
         """End the connection in order, save the position and end the thread. Idempotent."""
-        self._closing.set()
+        self._closed.set()
         self._changed.set()
         self._wake.set()
         if (sock := self._dialling) is not None:
             sockets.abort(sock)
-        self._thread.join()
+        self.join()
 
     # --- the thread
 
     def _run(self) -> None:
         pause = RETRY_SECONDS[0]
-        while not self._closing.is_set():
+        while not self._closed.is_set():
             self._changed.clear()
-            if self._closing.is_set():
+            if self._closed.is_set():
                 return
             try:
                 self._session()
@@ -188,7 +183,7 @@ class Exporter:
 
     def _on_socket(self, sock: Socket) -> None:
         self._dialling = sock
-        if self._closing.is_set():
+        if self._closed.is_set():
             sockets.abort(sock)
 
     def _send_page(self, target: ExportTarget) -> bool:
@@ -203,7 +198,7 @@ class Exporter:
             began = time.monotonic()
             self._send(target, entries[start : start + limits.MAILLOG_EXPORT_GROUP])
             if len(entries) > 2 * limits.MAILLOG_EXPORT_GROUP:  # a backlog
-                self._closing.wait(time.monotonic() - began)
+                self._closed.wait(time.monotonic() - began)
         if not self._changed.is_set():
             self._sent = max(self._sent, last)
         return bool(lines)
@@ -263,11 +258,5 @@ class Exporter:
         if self._position == self._saved:
             return
         self._folder.mkdir(mode=0o700, exist_ok=True)
-        temporary = self._folder / f".{files.POSITION}.new"
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(json.dumps({"position": self._position}).encode())
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(self._folder / files.POSITION)
+        replace_file(self._folder / files.POSITION, json.dumps({"position": self._position}).encode())
         self._saved = self._position
