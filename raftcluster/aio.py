@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import threading
 import time
 from collections import deque
@@ -341,17 +340,6 @@ def release_in_forks(connection: asyncio.BaseTransport | asyncio.Server) -> None
     for sock in found:
         if sock is not None:  # a transport without a socket
             forks.release(sock.fileno())
-
-
-async def refuse_live(path: str) -> None:
-    """Raise `EADDRINUSE` if a process answers at the unix socket `path`; a socket that a dead process has left may be replaced."""
-    try:
-        _, writer = await asyncio.open_unix_connection(path)
-    except (FileNotFoundError, ConnectionRefusedError):
-        return
-    writer.close()
-    await writer.wait_closed()
-    raise OSError(errno.EADDRINUSE, "another process answers there")
 
 
 async def stop_listening(server: asyncio.Server) -> None:

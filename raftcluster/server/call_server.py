@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftcluster import limits
-from raftcluster.aio import LoopThread, Mailbox, refuse_live, release_in_forks, stop_listening
+from raftcluster.aio import LoopThread, Mailbox, release_in_forks, stop_listening
 from raftcluster.codec import Value, pack
 from raftcluster.errors import (
     AddressInUse,
@@ -49,6 +49,7 @@ from raftcluster.server.api import Items
 from raftcluster.server.call_table import CALLS, Call
 from raftcluster.server.client import StatusWatch
 from raftcluster.server.client_connection import ClientConnection
+from raftcluster.server.policy.listeners import remove_dead_socket
 from raftcluster.server.protocol import (
     CHECK,
     END,
@@ -299,7 +300,7 @@ class CallServer:
     async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         group = grp.getgrnam(self._group).gr_gid if isinstance(self._group, str) else self._group
-        await refuse_live(self.path)
+        remove_dead_socket(self.path)
         make = partial(ClientConnection, self, loop.time)
         backlog = self.connections
         self._server = await loop.create_unix_server(make, self.path, backlog=backlog, start_serving=False)

@@ -16,7 +16,7 @@ def open_listeners(host: str, port: int | None, backlog: int) -> list[socket.soc
     listeners = []
     with ExitStack() as opened:
         if port is None:
-            _remove_dead(host)
+            remove_dead_socket(host)
             listeners.append(opened.enter_context(socket.socket(socket.AF_UNIX)))
             listeners[0].bind(host)
             os.chmod(host, 0o666)  # access is controlled by the folder, such as Postfix's `private`
@@ -42,7 +42,7 @@ def open_listeners(host: str, port: int | None, backlog: int) -> list[socket.soc
     return listeners
 
 
-def _remove_dead(path: str) -> None:
+def remove_dead_socket(path: str) -> None:
     """Remove the socket that a dead process has left. Raises `EADDRINUSE` if a process answers there."""
     with socket.socket(socket.AF_UNIX) as probe, suppress(FileNotFoundError, ConnectionRefusedError):
         probe.setblocking(False)
