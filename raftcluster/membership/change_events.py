@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any, Self
 
 from raftcluster.membership.records import Invitation
 from raftcluster.membership.tables import ClusterView
+from raftcluster.records.events.catalogue import utc_time
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash
 
@@ -51,7 +51,7 @@ class ObservedCluster:
                 each.node_id: [each.name, sockets.text((each.host, each.port)), each.role]
                 for each in view.members.values()
             },
-            {each.token_id: [each.name, _state(each), _date(each.expires)] for each in invitations},
+            {each.token_id: [each.name, _state(each), utc_time(each.expires)] for each in invitations},
             view.active.number,
             certificate_hash(view.active.root).hex(),
             coming.number if coming else 0,
@@ -115,7 +115,3 @@ def _generations(before: ObservedCluster, after: ObservedCluster) -> Iterator[Ch
 
 def _state(token: Invitation) -> str:
     return "revoked" if token.revoked else "used" if token.used_by is not None else "open"
-
-
-def _date(milliseconds: int) -> str:
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

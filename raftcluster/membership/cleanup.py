@@ -22,7 +22,6 @@ import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,6 +34,7 @@ from raftcluster.membership.manifests import ManifestLink, is_endorsed
 from raftcluster.membership.records import rejected
 from raftcluster.membership.tables import ClusterView
 from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature
+from raftcluster.records.events.catalogue import utc_time
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.storage.directory import (
     DESTROYED,
@@ -131,7 +131,7 @@ class Teardown:
             "cluster-destroyed",
             event_id=statement.event_id,
             reason=statement.reason,
-            decided=datetime.fromtimestamp(statement.decided / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            decided=utc_time(statement.decided),
             signed_by=[names.get(each, each) for each in signed],
         )
         self._sync()

@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Collection, Iterator
-from datetime import UTC, datetime
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
@@ -27,6 +26,7 @@ from raftcluster.machines.greylist.machine import read_acts, read_settings, read
 from raftcluster.machines.quarantine.machine import QuarantineAct
 from raftcluster.machines.quarantine.machine import read_acts as read_quarantine_acts
 from raftcluster.membership import audit_trail
+from raftcluster.records.events.catalogue import utc_time
 from raftcluster.records.events.recorder import Recorder
 from raftcluster.storage.directory import DataDirectory
 
@@ -101,7 +101,7 @@ class ChangeFeed:
                 about = {
                     name: getattr(each, name) for name in ("number", "action", "subject", "author", "origin", "reason")
                 }
-                yield "cluster-changed", {**about, "changed": _date(each.time)}
+                yield "cluster-changed", {**about, "changed": utc_time(each.time)}
                 reported["cluster"] = each.number
 
     def _config_changes(self, reported: dict[str, int]) -> Iterator[Event]:
@@ -116,18 +116,8 @@ class ChangeFeed:
             for revision, together in groupby(page.changes, attrgetter("revision")):
                 changed = list(together)
                 first = changed[0]
-                yield (
-                    "config-changed",
-                    {
-                        "revision": revision,
-                        "keys": [each.key for each in changed[:KEYS]],
-                        "count": len(changed),
-                        "author": first.author,
-                        "reason": first.reason,
-                        "origin": first.node,
-                        "changed": _date(first.time),
-                    },
-                )
+                about = {"revision": revision, "keys": [each.key for each in changed[:KEYS]], "count": len(changed)}
+                yield "config-changed", about | _author_fields(first.author, first.reason, first.node, first.time)
                 reported["config"] = revision
             reported["config"] = page.reached
             if page.reached == reached:
@@ -206,11 +196,11 @@ def keep_progress(directory: DataDirectory, name: str, progress: object) -> None
 
 
 def _author_fields(author: str, reason: str, node: str, time: int) -> dict[str, Any]:
-    return {"author": author, "reason": reason, "origin": node, "changed": _date(time)}
+    return {"author": author, "reason": reason, "origin": node, "changed": utc_time(time)}
 
 
 def _quarantine_fields(act: QuarantineAct) -> dict[str, Any]:
-    who = {"author": act.author, "origin": act.node, "changed": _date(act.time)}
+    who = {"author": act.author, "origin": act.node, "changed": utc_time(act.time)}
     if act.what == "discarded":
         return {"message_id": act.message.hex(), "delivered": act.deliveries, **who}
     recipient = act.address.decode("utf-8", "backslashreplace")
@@ -220,7 +210,3 @@ def _quarantine_fields(act: QuarantineAct) -> dict[str, Any]:
     if act.what == "delivered":
         about["deliveries"] = act.deliveries
     return about
-
-
-def _date(milliseconds: int) -> str:
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from string import Formatter
 from typing import Any, Final
 
@@ -76,6 +77,11 @@ class Event:
             "node": self.node,
             "fields": dict(self.fields),
         }
+
+
+def utc_time(milliseconds: int) -> str:
+    """A cluster time as fields of events have it."""
+    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def _shown(value: Field) -> str:

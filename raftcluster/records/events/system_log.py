@@ -57,7 +57,7 @@ class SystemLog:
 
     def send(self, event: Event) -> str:
         """Send the event; returns the log that took it: "journal", "syslog", or ""."""
-        suffix = f" (at {_iso_time(event.time)})" if self.is_retried and time.time() - event.time > LATE_SECONDS else ""
+        suffix = f" (at {iso_time(event.time)})" if self.is_retried and time.time() - event.time > LATE_SECONDS else ""
         datagram = journal_datagram(event, self.facility, suffix)
         if self.journal is not None and self._send(self.journal, datagram, is_large_allowed=True):
             return "journal"
@@ -117,11 +117,12 @@ def _origin_fields(program: str, facility: int, seconds: float) -> dict[str, str
         "SYSLOG_FACILITY": str(facility),
         "SYSLOG_IDENTIFIER": program,
         "SYSLOG_TIMESTAMP": syslog_time(seconds),
-        "RAFTCLUSTER_TIME": _iso_time(seconds),
+        "RAFTCLUSTER_TIME": iso_time(seconds),
     }
 
 
-def _iso_time(seconds: float) -> str:
+def iso_time(seconds: float) -> str:
+    """A time as RFC 5424 has it."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 

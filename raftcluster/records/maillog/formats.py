@@ -13,13 +13,12 @@ entry's number is in `meta sequenceId`, which wraps at 2147483647 (7.3.1), and u
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
 from raftcluster.records.events.catalogue import SEVERITIES, Event, EventKind, Field
-from raftcluster.records.events.system_log import ENTERPRISE, escaped
+from raftcluster.records.events.system_log import ENTERPRISE, escaped, iso_time
 from raftcluster.records.maillog.entry import (
     DROPPED,
     GREYLISTING,
@@ -262,7 +261,7 @@ def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey
     """The entry as an RFC 5424 message."""
     own = kind(entry)
     priority = SYSLOG_FACILITY * 8 + SEVERITIES[own.event.severity]
-    stamp = datetime.fromtimestamp(entry.time, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    stamp = iso_time(entry.time)
     host = "".join(sign for sign in device.node if "!" <= sign <= "~")[:_HOST_CHARACTERS] or "-"
     if as_postgrey and entry.category == GREYLISTING:
         return f"<{priority}>1 {stamp} {host} {PROGRAM} {pid} - - {postgrey_text(entry)}".encode()
