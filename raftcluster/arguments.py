@@ -44,6 +44,15 @@ def to_address(given: object, name: str) -> tuple[str, int]:
     raise error
 
 
+def is_address(text: str) -> bool:
+    """True for an IP address."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
 def plain_name(name: str) -> str:
     """A host name as it is compared: in lower case, without the root's dot."""
     return name.strip().lower().rstrip(".")

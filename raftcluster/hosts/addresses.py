@@ -7,16 +7,9 @@ from ipaddress import ip_address
 from typing import Final
 
 from raftcluster import limits
+from raftcluster.arguments import is_address as is_address
 
 _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)(\.(?!-)[a-z0-9_-]{1,63}(?<!-))*")
-
-
-def is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def is_host(text: str) -> bool:

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from raftcluster.arguments import plain_name, to_address, to_names
+from raftcluster.arguments import is_address, plain_name, to_address, to_names
 from raftcluster.host import PRODUCT
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import realm_of
@@ -194,10 +194,7 @@ def firewall_record(listen: Address, firewall: bool, progress: Callable[[str], N
 
 
 def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
+    return ip_address(host).is_loopback if is_address(host) else host == "localhost"
 
 
 def _realm(declared: str | None) -> str:

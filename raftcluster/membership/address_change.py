@@ -15,7 +15,7 @@ from contextlib import closing
 from ipaddress import ip_address
 from typing import Any, Final
 
-from raftcluster.arguments import to_address
+from raftcluster.arguments import is_address, to_address
 from raftcluster.background import Background
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
@@ -66,10 +66,7 @@ def readdress(
 
 def is_wildcard(host: str) -> bool:
     """True for an address that stands for all of a host, and so cannot be advertised."""
-    try:
-        return ip_address(host).is_unspecified
-    except ValueError:  # a host name
-        return False
+    return is_address(host) and ip_address(host).is_unspecified
 
 
 def _address(stored: list[Any]) -> Address:

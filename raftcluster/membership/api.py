@@ -12,10 +12,9 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
-from ipaddress import ip_address
 
 from raftcluster.aio import twin
-from raftcluster.arguments import plain_name, to_names
+from raftcluster.arguments import is_address, plain_name, to_names
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.host import Host
@@ -198,10 +197,8 @@ class Members:
     def _sources(self, name: str, addresses: Sequence[str]) -> list_[str]:
         found = to_names(addresses)
         for each in found:
-            try:
-                ip_address(each)
-            except ValueError as error:
-                raise rejected("bad-address", f"{each[:80]!r} is no IP address", subject=each[:80]) from error
+            if not is_address(each):
+                raise rejected("bad-address", f"{each[:80]!r} is no IP address", subject=each[:80])
         if not found and self._resolve is not None:
             found = self._resolve(name)
             if not found:

@@ -14,17 +14,16 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 from raftcluster.aio import twin
-from raftcluster.arguments import plain_name, to_names
+from raftcluster.arguments import is_address, to_names
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.host import Host
 from raftcluster.membership import manifest_chain
-from raftcluster.membership.api import MACHINE, administer, facts_of, read, unfounded
+from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.decisions import renewal_reason
 from raftcluster.membership.features import lacking
@@ -165,13 +164,7 @@ class Certs:
         It is aborted when a member that takes part does not answer in time: exclude that one. Raises `Rejected`
         (`generation-under-way`, `no-quorum-left`, `endorsement-needed`, `no-member`).
         """
-        view = read(self._host)
-        ids: list[Value] = []
-        for name in to_names(exclude):
-            member = view.named(plain_name(name))
-            if member is None:
-                raise rejected("no-member", f"{name} is no member", subject=name)
-            ids.append(member.node_id)
+        ids = [Members(self._host).get(name).node_id for name in to_names(exclude)]
         return int(administer(self._host, ["rotate", str(uuid.uuid4()), ids, True], author, reason))
 
     arotate = twin(rotate)
@@ -249,7 +242,8 @@ class Certs:
         if known is not None and pin in known.pins:  # a repeated request
             return self._admission.bundle(joiner.node_id, known.generation, [pin]).message()
         token = Token.new(view.active.root)
-        command = ["invite", token.id, token.public_key(), joiner.name, EXPORT_SECONDS, _if_address(joiner.host)]
+        sources = [joiner.host] if is_address(joiner.host) else []  # Each member resolves a name itself.
+        command = ["invite", token.id, token.public_key(), joiner.name, EXPORT_SECONDS, sources]
         administer(self._host, command, author, reason)
         command = ["begin", str(uuid.uuid4()), joiner.joiner(token.id)]
         number = self._admission.begin(attributed(command, author, self._host.name, reason))
@@ -263,15 +257,6 @@ def _machine_differences(names: list[str], ours: Mapping[str, int], theirs: Mapp
         f"{name!s:.64}: {ours.get(name, 'absent')} here, {theirs.get(name, 'absent')!r:.20} there" for name in names
     )
     return f"state machines: {'; '.join(shown)}; only the same in the same schema versions may join"
-
-
-def _if_address(host: str) -> list[Value]:
-    """The firewall's sources for a host: its IP address, or [] for a name, which each member resolves itself."""
-    try:
-        ip_address(host)
-    except ValueError:
-        return []
-    return [host]
 
 
 def _name(view: ClusterView, node_id: str) -> str:
