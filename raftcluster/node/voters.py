@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Collection
+from concurrent.futures import Future, wait
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
@@ -75,20 +75,15 @@ class EngineVoters:
         self._runtime.call(lambda replica: replica.engine.is_leader and replica.leadership.transfer())
 
     def _change(self, change: VoterChange, seconds: float = 5.0) -> None:
-        done = threading.Event()
-        committed: list[bool] = []
+        committed: Future[bool] = Future()
 
-        def answer(good: bool) -> None:
-            committed.append(good)
-            done.set()
-
-        if not self._runtime.call(lambda replica: replica.change_voters(change, answer)):
+        if not self._runtime.call(lambda replica: replica.change_voters(change, committed.set_result)):
             raise Unavailable(
                 f"the voters cannot be changed now ({change.action} {change.node})",
                 subject=change.node,
                 remedy="another change is under way, this node does not lead, or the learner has not caught up: tried again",
             )
-        if not done.wait(seconds) or committed != [True]:
+        if not wait([committed], seconds).done or not committed.result():
             raise Unavailable(
                 f"the change of voters was not committed ({change.action} {change.node})", subject=change.node
             )
