@@ -8,7 +8,7 @@ EVERYTHING = """
 import importlib, pkgutil, raftcluster, re2, rich, spftrace, dns.resolver
 from publicsuffixlist import PublicSuffixList
 for each in pkgutil.walk_packages(raftcluster.__path__, "raftcluster."):
-    if not each.name.endswith("__main__"):
+    if not each.name.endswith(("__main__", "pytest_plugin")):
         importlib.import_module(each.name)
 assert re2.search("a+", "baa") and PublicSuffixList().privatesuffix("mx.example.co.uk") == "example.co.uk"
 """
