@@ -151,6 +151,7 @@ class Acceptor:
         if not self._rate.take(host):
             raise Refused("rate", "too many connections without a certificate", remedy="wait some seconds")
         ours = self._trust.hello(JOIN)
+        ours.pop(handshake.ROSTER, None)  # Guesses of the secret could be tested against it.
         stream.send({**ours, "root": credentials.root}, deadline - time.monotonic())
         stream.ends = time.monotonic() + limits.JOIN_SECONDS
         theirs = stream.receive(deadline - time.monotonic())

@@ -34,6 +34,8 @@ NO_CLUSTER: Final = "00000000-0000-0000-0000-000000000000"
 """The cluster in the hello of a host that has no node yet."""
 INSTANCE: Final = "instance"
 """Field of the hello: drawn at each start, so that it tells a node from a copy of it."""
+ROSTER: Final = "roster"
+"""Field of the hello, for members only: a digest of the settings with which the node admits hosts."""
 
 _TEXT_CHARACTERS: Final = 500  # of a peer's text, in a log or an error
 

@@ -231,7 +231,7 @@ class Node(Closing):
             keystore = Keystore(directory, self.cluster_id, self.id)
             trust = keystore.trust()
             hello = {"product": product, "name": self.name, **self._hello, **public_statement(directory.path)}
-            hello |= {"messages": list(messages.ADDED), **arbiter_hello(facts)}
+            hello |= {"messages": list(messages.ADDED), **arbiter_hello(facts), **(roster.hello if roster else {})}
             listen = (facts["listen"][0], facts["listen"][1])
             identity, roots = keystore.identity(trust.presented), keystore.roots(trust.trusted)
             self.mesh = mesh = self._own(Mesh(identity, roots, listen, hello, can_reach=self._surroundings.can_reach))
@@ -334,7 +334,7 @@ class Node(Closing):
             self._teardown = Teardown(
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )
-            self._sponsor = Sponsor(host, roster, lambda: self.members, mesh.links) if roster else None
+            self._sponsor = Sponsor(host, roster, lambda: self.members, mesh) if roster else None
             self._admission = Admission(
                 host,
                 on_refused=self._auditor.refused,

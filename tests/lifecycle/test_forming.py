@@ -7,7 +7,7 @@ import shutil
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,8 @@ from raftcluster import Refusal, Rejected, Roster, Service, Unavailable, limits
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.membership.joining import join
 from raftcluster.server.web.readiness import obstacle
+from raftcluster.transport.connect import dial_any_cluster
+from raftcluster.transport.handshake import ROSTER
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -183,6 +185,30 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
             lambda: "no vote of mx2, mx3" in (text := node.status()["alarms"].get("forming", "")) and text
         )
         assert "raftcluster recover" in alarm
+
+
+def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(hosts: Hosts) -> None:
+    def alarm(number: int) -> str:
+        return str(hosts.services[number].node.status()["alarms"].get("peers", ""))
+
+    hosts.start(1, 2, 3)
+    hosts.formed()
+    hosts.empty(3)
+    hosts.services[1].node.members.remove("mx3")
+    new = {"peers": hosts.peers[:2], "secret": SECRET[::-1]}
+    hosts.stop(1)
+    hosts.start(1, **new)
+    assert "mx2 has other peers or another secret than mx1" in eventually(lambda: alarm(2), what="the alarm")
+    hosts.start(3)
+    hosts.logged("for mx2: mx2 has other peers or another secret than mx1")
+    assert not hosts.has_node(3)
+    with closing(dial_any_cluster(hosts.roster(2).hosts["mx2"], "")) as stream:
+        assert stream.greeting["name"] == "mx2" and ROSTER not in stream.greeting
+
+    hosts.stop(2, 3)
+    hosts.start(2, **new)
+    hosts.formed()
+    eventually(lambda: not alarm(1) and not alarm(2), what="the alarm ends")
 
 
 def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:

@@ -23,6 +23,7 @@ from raftcluster.membership.address_change import is_wildcard
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.storage.directory import open_file
 from raftcluster.transport import sockets
+from raftcluster.transport.handshake import ROSTER
 from raftcluster.transport.ports import Address
 
 log = logging.getLogger("raftcluster.forming")
@@ -75,6 +76,11 @@ class Roster:
     def digest(self, *parts: Value) -> bytes:
         """The HMAC of these parts and the protocol's name."""
         return hmac.digest(self.secret, pack(["raftcluster-forming-v1", *parts]), "sha256")
+
+    @property
+    def hello(self) -> dict[str, Value]:
+        """The part of a node's hello by which members see that their settings differ."""
+        return {ROSTER: self.digest("hello", self.name, self.listing)}
 
     def addresses(self, name: str) -> list[str]:
         """The IP addresses of a listed host. Blocks while name servers answer."""
@@ -140,7 +146,7 @@ def _secret(file: str) -> bytes:
     except OSError as error:
         if re.fullmatch(r"(?!/)[A-Za-z0-9+/=]{32,}", file):
             file = "(its name looks like the secret itself)"
-        remedy = f"let user {os.geteuid()} read it" if isinstance(error, PermissionError) else _NEW_SECRET
+        remedy = "give it the node's group and mode 640" if isinstance(error, PermissionError) else _NEW_SECRET
         raise Refusal(
             f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
         ) from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -25,6 +25,8 @@ from raftcluster.membership.manifests import majority
 from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.transport.certificates import certificate_hash
+from raftcluster.transport.handshake import ROSTER
+from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
 
 WAY_OUT: Final = (
@@ -36,11 +38,9 @@ WAY_OUT: Final = (
 class Sponsor(Background):
     """Of a node with a roster. Its own thread watches links and members; `answer` runs on stream threads."""
 
-    def __init__(
-        self, host: Host, roster: Roster, members: Callable[[], Members], linked: Callable[[], Collection[str]]
-    ) -> None:
+    def __init__(self, host: Host, roster: Roster, members: Callable[[], Members], mesh: Mesh) -> None:
         super().__init__("forming")
-        self._host, self._roster, self._members, self._linked = host, roster, members, linked
+        self._host, self._roster, self._members, self._mesh = host, roster, members, mesh
         self._unlinked_since: dict[str, float] = {}
         self._inviting = threading.Lock()
         self._was_complete = False
@@ -55,16 +55,25 @@ class Sponsor(Background):
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code."""
+        if difference := self._difference():
+            return {"peers": f"{difference}. No host is admitted meanwhile"}
         if not self.unfinished or time.monotonic() - self._settled_at < limits.FORMING_ALARM_SECONDS:
             return {}
         return {"forming": f"the cluster is not formed yet: {self.unfinished}. Start all listed hosts; {WAY_OUT}"}
+
+    def _difference(self) -> str:
+        """Names the linked members with other settings. One that was forgotten would admit a removed host again."""
+        own, hellos = self._roster.hello[ROSTER], [link.hello for link in self._mesh.links().values()]
+        others = ", ".join(sorted(str(each.get("name")) for each in hellos if each.get(ROSTER, own) != own))
+        remedy = "give all members the same, and restart them"
+        return others and f"{self._host.name} has other peers or another secret than {others}: {remedy}"
 
     def _run(self) -> None:
         while not self._closed.is_set():
             self._wake.clear()
             with suppress(RaftclusterError):  # The node is stopping, or its tick thread is busy.
                 view, now = read(self._host), time.monotonic()
-                unlinked = view.live().keys() - {self._host.id, *self._linked()}
+                unlinked = view.live().keys() - {self._host.id, *self._mesh.links()}
                 self._unlinked_since = {each: self._unlinked_since.get(each, now) for each in unlinked}
                 if not self._was_complete:  # Later generations and replacements leave the cluster in service.
                     self._look_at_progress(view)
@@ -92,6 +101,8 @@ class Sponsor(Background):
             return FormingAnswer(WAIT, f"it sees this host as {source}, which is no address of {name}; see --listen")
         if not question.wants_token:
             return FormingAnswer(MEMBER)
+        if difference := self._difference():
+            return FormingAnswer(WAIT, difference)
         try:
             with self._inviting:
                 return self._invite(question, source)
