@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import difflib
 import logging
+import os
 import signal
 from typing import Any
 
@@ -24,7 +26,7 @@ class _WithVariables(click.Command):
         super().__init__(*args, **kwargs)
         for option in self.params:
             assert isinstance(option, click.Option)
-            option.envvar = f"RAFTCLUSTER_{option.opts[0].removeprefix('--').replace('-', '_').upper()}"
+            option.envvar = f"RAFTCLUSTER_{option.name}".upper()
             option.show_envvar = True
 
 
@@ -89,7 +91,8 @@ class _WithVariables(click.Command):
     "--nameserver",
     "nameservers",
     multiple=True,
-    help="Name server for SPF and DNSBLs: ADDRESS[:PORT], system or none. By default $RAFTCLUSTER_NAMESERVERS, or system.",
+    help="Name server for SPF and DNSBLs: ADDRESS[:PORT], system or none.",
+    show_default="system",
 )
 @click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Lowest level to log.")
 def serve(
@@ -115,6 +118,8 @@ def serve(
     if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
+    log = logging.getLogger("raftcluster.service")
+    _warn_of_misspellings(log)
     settings["roster"] = _roster(settings, listen)
     address = None if policy == "none" else policy
     service = raftcluster.Service(
@@ -122,7 +127,6 @@ def serve(
     )
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
-    log = logging.getLogger("raftcluster.service")
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
     if not service.form():
         return
@@ -132,6 +136,16 @@ def serve(
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
         service.wait()
+
+
+def _warn_of_misspellings(log: logging.Logger) -> None:
+    """Only of names that are like a known one: Kubernetes, for one, sets many with this beginning."""
+    known = ["DIR", "OPTIONS", *(str(each.name).upper() for each in serve.params)]
+    for variable in os.environ:
+        beginning, _, name = variable.partition("_")
+        if beginning.upper() == "RAFTCLUSTER" and not (name in known and beginning.isupper()):
+            for meant in difflib.get_close_matches(name.upper(), known, 1, 0.8):
+                log.warning("%s is ignored: is RAFTCLUSTER_%s meant?", variable, meant)
 
 
 def _roster(settings: dict[str, Any], listen: tuple[str, int] | None) -> raftcluster.Roster | None:

@@ -101,7 +101,11 @@ def test_kill_leaves_nothing_that_keeps_it_from_starting_again(node: Child, dire
 
 def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> None:
     variables = [f"RAFTCLUSTER_POLICY=unix:{tmp_path}/policy", "RAFTCLUSTER_DEADLINE=30s", "RAFTCLUSTER_WEB="]
-    variables += ["RAFTCLUSTER_LOG_LEVEL=overridden"]
+    variables += [
+        "RAFTCLUSTER_LOG_LEVEL=overridden",
+        "RAFTCLUSTER_QUARANTAINE=127.0.0.1:1",
+        "RAFTCLUSTER_SERVICE_HOST=a",
+    ]
     command = ["env", *variables, *program(), "-C", str(directory), "serve"]
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert refused.returncode == 2 and "--log-level" in refused.stderr
@@ -110,6 +114,8 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
         stack.callback(child.kill)
         eventually(lambda: child.alive() and answers(directory))
         assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
+        (ignored,) = [line for line in child.log.read_text().splitlines() if "is ignored" in line]
+        assert ignored.endswith("RAFTCLUSTER_QUARANTAINE is ignored: is RAFTCLUSTER_QUARANTINE meant?")
 
 
 def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child, directory: Path) -> None:
