@@ -86,9 +86,10 @@ def show_joined(joined: Any) -> None:
 
 
 def _reports_existing(name: str, cluster: str | None = None) -> bool:
-    """Print the result and return True if the directory has that node already."""
-    if found := raftcluster.existing_node(data_directory(), name, cluster):
-        output.no_change(found, f"{data_directory()} has the node {name} of cluster {found['cluster']}")
+    """Print the result and return True if the directory has that node already. Without --node any name will do."""
+    is_named = click.get_current_context().get_parameter_source("node_name") != click.core.ParameterSource.DEFAULT
+    if found := raftcluster.existing_node(data_directory(), name if is_named else None, cluster):
+        output.no_change(found, f"{data_directory()} has the node {found['node']} of cluster {found['cluster']}")
     return found is not None
 
 
@@ -123,7 +124,7 @@ def join(new: dict[str, Any], if_needed: bool, **given: Any) -> None:
     """Join a cluster through its member at ADDRESS (HOST:PORT). Start the node with `raftcluster serve`.
 
     The token of `raftcluster invite` is read from standard input, or prompted for at a terminal. With --if-needed, a node
-    of this name in the directory counts as joined, and no token is read.
+    in the directory counts as joined, and no token is read.
     """
     if if_needed and _reports_existing(new["node"]):
         return

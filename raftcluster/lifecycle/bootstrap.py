@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.arguments import is_address, plain_name, to_address, to_names
+from raftcluster.errors import StorageRefusal
 from raftcluster.host import PRODUCT
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import realm_of
@@ -124,16 +125,24 @@ def join(
     )
 
 
-def existing_node(path: str | os.PathLike[str], name: str, cluster: str | None = None) -> dict[str, Any] | None:
-    """The ids and the cluster of the node in `path`, which may run; None unless it has that name and is of `cluster`."""
+def existing_node(
+    path: str | os.PathLike[str], name: str | None = None, cluster: str | None = None
+) -> dict[str, Any] | None:
+    """The names and ids of the node in `path`, which may run. Raises `StorageRefusal` if it has another `name` or `cluster`."""
     file = Path(path, "node.json")
     node = read_object(file) if file.parent.is_dir() else None
     if node is None or is_marked(path):
         return None
     check_node(node, file)
-    if node["name"] != name or cluster not in (None, node["cluster"]):
-        return None
-    return {"cluster": node["cluster"], "cluster_id": node["cluster_id"], "node": name, "node_id": node["node_id"]}
+    if name not in (None, node["name"]) or cluster not in (None, node["cluster"]):
+        text = f"{path} has another node: {node['name']} of cluster {node['cluster']}"
+        raise StorageRefusal(text, subject=str(path), remedy="give these names, or name another directory")
+    return {
+        "cluster": node["cluster"],
+        "cluster_id": node["cluster_id"],
+        "node": node["name"],
+        "node_id": node["node_id"],
+    }
 
 
 def request_certificate(

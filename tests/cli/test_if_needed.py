@@ -37,7 +37,9 @@ def test_init_and_join(node: Path, tmp_path: Path) -> None:
     assert not is_changed(node, init)
     assert run(node, *init.split()).returncode == 8
     for other in (init.replace("mail", "other"), init.replace("mx1", "mx2")):
-        assert run(node, *other.split(), "--if-needed").returncode == 8
+        refused = run(node, *other.split(), "--if-needed")
+        assert (refused.returncode, "has another node: mx1 of cluster mail" in refused.stderr) == (8, True)
+    assert not is_changed(node, "init --name mail"), "a list of peers may have given it another name than the host's"
 
     port = json.loads((node / "node.json").read_text())["listen"][1]
     join = f"join 127.0.0.1:{port} --node mx2 --listen 127.0.0.1:{free_ports(1)[0]}"
