@@ -84,7 +84,12 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
 
     def add_all(chosen: list[str]) -> int:
         entries = [{**entry, "pattern": each} for each in chosen]
-        return int(control().greylist.lists.add_all(entries, author=author(), **how))
+        try:
+            return int(control().greylist.lists.add_all(entries, author=author(), **how))
+        except Rejected as error:
+            if error.code == "entry-exists":
+                error.remedy = "use --replace, or remove it"
+            raise
 
     revision = _change_needed(add_all, needed) if if_needed else add_all(patterns)
     if revision is None:

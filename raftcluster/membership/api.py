@@ -81,7 +81,7 @@ class Members:
         """The member of that name or node id. Raises `Rejected` when there is none."""
         member = read(self._host).named(plain_name(name))
         if member is None:
-            raise rejected("no-member", f"{name} is no member", subject=name)
+            raise rejected("no-member", f"{name} is no member", subject=name, remedy="see `raftcluster members`")
         return member
 
     aget = twin(get)

@@ -413,5 +413,5 @@ def _refusal(error: OSError, path: str) -> RaftclusterError:
 
 
 def _not_running(path: str) -> NotRunning:
-    remedy = "start it with `raftcluster serve`, or name its directory with -C; or start the program that opens it"
+    remedy = "start it with `raftcluster serve`, or name its directory with -C; if its program runs, see in its log what it waits for"
     return NotRunning(f"no node answers at {path}", subject=path, remedy=remedy)

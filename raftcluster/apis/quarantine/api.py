@@ -335,7 +335,7 @@ class Quarantine:
 
     def _not_attached(self) -> Rejected:
         return Rejected(
-            "nothing is attached here that reads or delivers messages",
+            "this node has no quarantine: nothing is attached that reads or delivers messages",
             subject=self._host.name,
             remedy="use a node that runs with `serve --quarantine`, or whose program has called `quarantine.attach`",
         )
