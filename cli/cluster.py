@@ -221,6 +221,8 @@ def _show_status(status: NodeStatus) -> None:
         "alarms": _alarm_texts(status),
         "firewall": status.get("firewall"),
         "policy": status.get("policy"),
+        "files": status["files"]["folder"] if "files" in status else None,
+        "quarantine": status.get("quarantine"),
         "export": mail_log.pop("export", None),
         "mail log": mail_log,
     }

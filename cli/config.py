@@ -20,6 +20,7 @@ from raftcluster.cli.common import (
     control,
     data_directory,
     if_needed_option,
+    progress,
     reason_option,
     to_switch,
     until_interrupted,
@@ -271,6 +272,8 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. It is a revision or a local time. All keys change at once."""
     revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
+    if prefix and not revision and not control().config.keys(prefix):
+        progress(f"warning: no key begins with {prefix} (see `config keys`; for a shared file use `files rollback`)")
     output.result(
         {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
     )

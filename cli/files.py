@@ -27,13 +27,11 @@ _MEANINGS = {
 
 node_option = click.option("--node", metavar="NAME", type=plain_name, help="The version that only the host NAME has.")
 force_option = click.option("--force", is_flag=True, help="Accept a file that is empty or has lost half its lines.")
-change_options = options(
-    node_option,
-    reason_option,
-    click.option(
-        "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."
-    ),
+wait_option = click.option(
+    "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."
 )
+change_options = options(node_option, reason_option, wait_option)
+_show_files = output.records("name", "node", "compressed", "revision", "time", "author", "reason")
 
 
 @click.group(cls=Commands)
@@ -55,7 +53,7 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
 
     The same content again changes nothing. The exit code is 1 if a host that runs has not written it.
     """
-    _show_results(name, _put(name, _read(name, file), how), how)
+    _report(_results(name, _put(name, _read(name, file), how), how))
 
 
 @files.command()
@@ -77,11 +75,16 @@ def edit(name: str, **how: Any) -> None:
             how["node"] = None  # An editor that is left without a change must not part the host from the others.
             is_new = False
         change = _put(name, text, how, expect_revision=0 if is_new else found["revision"])
-    except BaseException:
-        progress(f"your text is in {path}")
+    except BaseException as error:
+        if Path(path).exists() and Path(path).read_bytes() != found["text"].encode():
+            progress(f"your text is in {path}")
+            raise
+        Path(path).unlink(missing_ok=True)
+        if isinstance(error, click.ClickException):
+            raise click.ClickException(f"{error.message} (name an editor in $EDITOR)") from None
         raise
     Path(path).unlink()
-    _show_results(name, change, how)
+    _report(_results(name, change, how))
 
 
 @files.command("list")
@@ -89,7 +92,7 @@ def list_() -> None:
     """Show the files, and the state of each host's folder."""
 
     def show(found: dict[str, Any]) -> None:
-        output.records("name", "node", "size", "revision", "time", "author", "reason")(found["files"])
+        _show_files(found["files"])
         click.echo()
         rows = [[each["node"], *_folder_cells(each, found["files"])] for each in found["hosts"]]
         output.table(("node", "folder", "state", "left over"), rows)
@@ -138,7 +141,29 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
 def remove(name: str, **how: Any) -> None:
     """Stop sharing NAME. Its history remains, and so does the file on each host, where Postfix may still read it."""
     revision = control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
-    _show_results(name, {"revision": revision, "changed": True}, how, "removed")
+    _report(_results(name, {"revision": revision, "changed": True}, how), "removed")
+
+
+@files.command()
+@click.argument("name", default="")
+@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of changes.")
+def log(name: str, limit: int) -> None:
+    """Show who has changed NAME, or any file, when and why. A removal has no size."""
+    output.result(control().files.log(name, limit=limit), _show_files)
+
+
+@files.command()
+@click.argument("moment", type=Moment())
+@click.argument("name", default="")
+@reason_option
+@wait_option
+def rollback(moment: float, name: str, reason: str, wait: float) -> None:
+    """Restore NAME, or all files, as at MOMENT. It is a revision or a local time; each host's result is shown."""
+    changes = [
+        _results(each["name"], {"revision": each["revision"], "changed": True}, {"node": each["node"], "wait": wait})
+        for each in control().files.rollback(to_revision(moment), name, reason=reason, author=author())
+    ]
+    _report(changes, "rolled back")
 
 
 def _read(name: str, file: BinaryIO) -> str:
@@ -153,19 +178,32 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
     return dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
 
 
-def _show_results(name: str, change: dict[str, Any], how: dict[str, Any], verb: str = "stored") -> None:
+def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str, Any]:
     remote = control(timeout=how["wait"] + limits.FILES_WAIT_SECONDS).files
     hosts = remote.results(name, change["revision"], node=how["node"], wait=how["wait"])
+    return {"name": name, **change, "hosts": hosts}
+
+
+def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored") -> None:
+    """Print one change or several, and fail if a host that runs has not written one."""
+    changes = result if isinstance(result, list) else [result]
 
     def show(_: object) -> None:
-        click.echo(f"{name} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}")
-        rows = [[each["node"], each["result"], each["problem"] or _MEANINGS.get(each["result"], "")] for each in hosts]
-        output.table(("node", "result", "note"), rows)
+        for change in changes:
+            click.echo(
+                f"{change['name']} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}"
+            )
+            rows = [
+                [each["node"], each["result"], each["problem"] or _MEANINGS.get(each["result"], "")]
+                for each in change["hosts"]
+            ]
+            output.table(("node", "result", "note"), rows)
 
-    output.result({"name": name, **change, "hosts": hosts}, show)
-    if failed := [each["node"] for each in hosts if each["result"] in ("failed", "late")]:
-        remedy = "a host keeps its former file until the cause is corrected"
-        fail(RaftclusterError(f"{name} is not written on {', '.join(failed)}", subject=name, remedy=remedy))
+    output.result(result, show if changes else "nothing has changed since")
+    for change in changes:
+        if failed := [each["node"] for each in change["hosts"] if each["result"] in ("failed", "late")]:
+            name, remedy = change["name"], "a host keeps its former file until the cause is corrected"
+            fail(RaftclusterError(f"{name} is not written on {', '.join(failed)}", subject=name, remedy=remedy))
 
 
 def _folder_cells(host: dict[str, Any], stored: list[dict[str, Any]]) -> list[object]:
@@ -174,4 +212,5 @@ def _folder_cells(host: dict[str, Any], stored: list[dict[str, Any]]) -> list[ob
         return [None, "no folder" if host["state"] in ("up", "older") else "down", None]
     own = {each["name"]: each["revision"] for each in stored if each["node"] in (None, host["node"])}
     state = "late" if folder["revision"] < max(own.values(), default=0) else "up to date"
-    return [folder["folder"], "; ".join(dict.fromkeys(folder["problems"].values())) or state, folder["left_over"]]
+    notes = dict.fromkeys([*folder["problems"].values(), *folder["warnings"].values()])
+    return [folder["folder"], "; ".join(notes) or state, folder["left_over"]]

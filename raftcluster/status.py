@@ -98,15 +98,27 @@ class FilesStatus(TypedDict):
     revision: int
     problems: dict[str, str]
     """By the names of the files that are not the cluster's."""
+    warnings: dict[str, str]
+    """By the names of the files whose changes Postfix would miss."""
     left_over: list[str]
     """Files that are no longer shared."""
 
 
+class QuarantineStatus(TypedDict):
+    """The held mail on this host: where it is taken and released, and its bytes with their limit."""
+
+    address: str
+    release: str
+    size: int
+    limit: int
+
+
 class OptionalStatus(TypedDict, total=False):
-    """The firewall, shared files, and the servers of a `Service`. `policy` and `workers` have a counter for each thing that has happened."""
+    """The firewall, shared files, held mail, and the servers of a `Service`. `policy` and `workers` have a counter for each thing that has happened."""
 
     firewall: dict[str, Value]
     files: FilesStatus
+    quarantine: QuarantineStatus
     forming: str
     """Of a node with a roster: what forming waits for; empty when it is done."""
     policy: dict[str, Value]

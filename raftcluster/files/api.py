@@ -1,4 +1,4 @@
-"""The API of shared files: `node.files`. History and rollback are those of `node.config`, where a file is the key `files/NAME`."""
+"""The API of shared files: `node.files`. In `node.config` a file is the key `files/NAME`, and one host's version its override."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 
 from raftcluster import codec, limits
 from raftcluster.apis.config.api import Config
+from raftcluster.apis.config.history import reversal
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.files import postfix
 from raftcluster.files.content import PREFIX, count_lines, pack, to_key, unpack
@@ -31,11 +32,12 @@ class FileChange(NamedTuple):
 
 
 class FileRow(NamedTuple):
-    """A file of the cluster, or with `node` that of one host. `size` is the stored one."""
+    """A version of the cluster's file, or with `node` of one host's."""
 
     name: str
     node: str | None
-    size: int
+    compressed: int | None
+    """Its stored size; None where the file was removed."""
     revision: int
     time: int
     author: str
@@ -48,6 +50,7 @@ class HostResult(NamedTuple):
     node: str
     result: Outcome
     problem: str = ""
+    """The cause of a failure, or why Postfix may miss a file that is written."""
 
 
 class SharedFiles:
@@ -110,15 +113,29 @@ class SharedFiles:
         for key in (_key(name, node), _key(name, None)):
             if found := self._config.entry(key) if revision is None else self._config.at(revision, key).get(key):
                 return found
-        fault = f"there is no file {name}" + ("" if revision is None else f" at revision {revision}")
-        error = Rejected(fault, subject=name, remedy="see `raftcluster files list`")
-        error.code = "no-file"
-        raise error
+        raise _no_file(name, "" if revision is None else f" at revision {revision}")
 
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
         """Stop sharing a file; the revision. Hosts keep their copy, since Postfix defers mail for a table that is missing."""
         key = PREFIX + name  # Any name, so that a key of `config set` can be removed.
+        if self._config.entry(key if node is None else override(node, key), consistency="linearizable") is None:
+            raise _no_file(name, f" of {node}" if node else " of all hosts")
         return self._config.delete(key, node=node, reason=reason, author=author)
+
+    def log(self, name: str = "", *, limit: int = 100) -> list[FileRow]:
+        """The latest changes of one file or of all, newest first."""
+        found = [_row(each) for prefix in self._prefixes(name) for each in self._config.log(prefix, limit=limit)]
+        return sorted(found, key=lambda each: -each.revision)[:limit]
+
+    def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRow]:
+        """Restore one file or all as they were at `revision`, with the hosts' own versions, at once; the versions that it has made."""
+        found = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
+        if not found:
+            if name and all(each.name != name for each in self.stored()):
+                raise _no_file(name)
+            return []
+        made = self._config.transact(*reversal(found), reason=reason, author=author)
+        return [_row(each) for each in self._config.log(limit=1, before=made + 1)]
 
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS
@@ -146,15 +163,12 @@ class SharedFiles:
 
     def stored(self) -> list[FileRow]:
         """The files of the cluster, then those of single hosts."""
-        return [
-            FileRow(
-                shared_key(each.key).removeprefix(PREFIX),
-                None if each.key.startswith(PREFIX) else each.key.split("/")[1],
-                len(codec.pack(each.value)),
-                *(each.revision, each.time, each.author, each.reason),
-            )
-            for each in self._entries()
-        ]
+        return [_row(each) for each in self._entries()]
+
+    def _prefixes(self, name: str) -> list[str]:
+        """Those of the keys of one file or of all: the cluster's, and each member's."""
+        prefix = to_key(name) if name else PREFIX
+        return [prefix, *(override(each["name"], prefix) for each in self._overview()["members"])]
 
     def _entries(self) -> list[ConfigVersion]:
         keys = [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]
@@ -169,6 +183,19 @@ class SharedFiles:
 
 def _key(name: str, node: str | None) -> str:
     return to_key(name) if node is None else override(node, to_key(name))
+
+
+def _row(version: ConfigVersion) -> FileRow:
+    name = shared_key(version.key).removeprefix(PREFIX)
+    node = None if version.key.startswith(PREFIX) else version.key.split("/")[1]
+    size = None if version.deleted else len(codec.pack(version.value))
+    return FileRow(name, node, size, version.revision, version.time, version.author, version.reason)
+
+
+def _no_file(name: str, which: str = "") -> Rejected:
+    error = Rejected(f"there is no file {name}{which}", subject=name, remedy="see `raftcluster files list`, and --node")
+    error.code = "no-file"
+    return error
 
 
 def _check_text(name: str, text: str) -> None:
@@ -194,4 +221,6 @@ def _result(member: OverviewRow, name: str, revision: int, done: Outcome, *, has
         return HostResult(node, "late")
     if name in files["problems"]:
         return HostResult(node, "failed", files["problems"][name])
-    return HostResult(node, "left over" if name in files["left_over"] else done)
+    if name in files["left_over"]:
+        return HostResult(node, "left over")
+    return HostResult(node, done, files["warnings"].get(name, ""))

@@ -44,22 +44,27 @@ def build(folder: Path, name: str, text: str) -> None:
         raise Refusal(f"{name}: {_last_line(done)}", subject=name)
 
 
-def check_use(folder: Path) -> None:
-    """Raise `Refusal` if main.cf or master.cf takes commands or user ids from `folder`, or if they cannot be read."""
-    if find("postconf") is None:
-        return
-    for arguments in (("-x", *COMMAND_PARAMETERS), ("-xP",)):
-        done = _run("postconf", *arguments)
+def check_use(folder: Path) -> list[tuple[str, set[str]]]:
+    """The parameters of main.cf and master.cf that name files in `folder`, with the names of these.
+
+    Raises `Refusal` if Postfix takes commands or user ids from there, or if its configuration cannot be read.
+    """
+    uses, real = list[tuple[str, set[str]]](), os.path.realpath(folder)
+    for option in ("-x", "-xP") if find("postconf") else ():
+        done = _run("postconf", option)
         if "main.cf: No such file" in done.stderr:  # Postfix is installed, but not in use.
-            return
+            break
         if done.returncode:
             raise Refusal(f"Postfix's configuration cannot be checked: {_last_line(done)}", subject="postconf")
         for line in done.stdout.splitlines():
             parameter, _, value = line.partition(" = ")
-            paths = re.findall(r"/[^\s,{}]*", value) if parameter.rpartition("/")[2] in COMMAND_PARAMETERS else []
-            if any(Path(os.path.realpath(each)).is_relative_to(os.path.realpath(folder)) for each in paths):
-                fault = f"Postfix's {parameter} names {folder}, so a shared file could run commands"
-                raise Refusal(fault, subject=parameter, remedy="keep that table in another folder")
+            paths = (Path(os.path.realpath(each)) for each in re.findall(r"/[^\s,{}]*", value))
+            if names := {each.name for each in paths if each.is_relative_to(real)}:
+                if parameter.rpartition("/")[2] in COMMAND_PARAMETERS:
+                    fault = f"Postfix's {parameter} names {folder}, so a shared file could run commands"
+                    raise Refusal(fault, subject=parameter, remedy="keep that table in another folder")
+                uses.append((parameter, names))
+    return uses
 
 
 def _run(program: str, *arguments: str, folder: Path | None = None) -> subprocess.CompletedProcess[str]:

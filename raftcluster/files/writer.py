@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -39,24 +39,27 @@ class Writer:
         self._folder = folder
         self._written: dict[str, tuple[Value, Mapping[Path, Stamp]]] = {}
         """By name: the value, and the source and index that were made of it. Empty at the start, so all is written once."""
-        self.status = FilesStatus(folder=str(folder), revision=0, problems={}, left_over=[])
+        self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
         """Write the files that differ from `values`, and raise `FilesNotWritten` for those that fail."""
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
-        problems: dict[str, str] = {}
-        with self._noting(problems, *wanted):
-            problems = self._write_all(wanted) if wanted else {}
+        problems, warnings = dict[str, str](), dict[str, str]()
+        if wanted:
+            with self._noting(problems, *wanted):
+                warnings = _without_changed(postfix.check_use(self._folder))
+                problems = self._write_all(wanted)
         left_over = []
         with suppress(OSError):
             left_over = sorted(name for name in os.listdir(self._folder) if is_name(name) and name not in wanted)
-        self.status = FilesStatus(folder=str(self._folder), revision=revision, problems=problems, left_over=left_over)
+        self.status = FilesStatus(
+            folder=str(self._folder), revision=revision, problems=problems, warnings=warnings, left_over=left_over
+        )
         if problems:
             raise FilesNotWritten("; ".join(dict.fromkeys(problems.values())))
 
     def _write_all(self, wanted: Mapping[str, Value]) -> dict[str, str]:
         """The problems by name. Raises what concerns all files."""
-        postfix.check_use(self._folder)
         if not self._folder.is_dir():
             self._folder.mkdir()
             self._folder.chmod(0o755)
@@ -105,6 +108,17 @@ class Writer:
         sync_directory(self._folder)
         self._written[name] = value, stamps
         return True
+
+
+def _without_changed(uses: Sequence[tuple[str, set[str]]]) -> dict[str, str]:
+    """A warning for each pattern file that Postfix names, but nowhere beside `CHANGED`."""
+    noticed = {name for _, names in uses if CHANGED in names for name in names}
+    return {
+        name: f"Postfix's {parameter} lacks the table `{CHANGED}`, so {name} acts only after a reload"
+        for parameter, names in uses
+        for name in names - noticed
+        if is_name(name) and name.endswith(PATTERNS)
+    }
 
 
 def _stamp(path: Path) -> Stamp:

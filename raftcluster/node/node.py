@@ -767,6 +767,7 @@ class Node(Closing):
             **self._monitor.status(),
             **firewall,
             **self.files.status(),
+            **(self.keeper.status() if self.keeper else OptionalStatus()),
             **forming,
             "members": [member_row(each, links.get(each.node_id), own, match.get(each.node_id)) for each in members],
         }

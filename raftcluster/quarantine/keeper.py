@@ -26,6 +26,7 @@ from raftcluster.machines.quarantine.machine import QuarantineFull, UnknownMessa
 from raftcluster.quarantine.copies import Copies
 from raftcluster.quarantine.store import FINGERPRINT_DIGITS, MessageStore
 from raftcluster.records.maillog.api import MailLog
+from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address
@@ -99,6 +100,11 @@ class Keeper:
         self._full = ""
         self._report(ident, envelope, first)
         return ident
+
+    def status(self) -> OptionalStatus:
+        """This part of the node's status. Never waits."""
+        address, release, store = sockets.text(self.receiver.address), sockets.text(self._release), self.store
+        return {"quarantine": {"address": address, "release": release, "size": store.size, "limit": store.limit}}
 
     def troubles(self) -> dict[str, str]:
         """The alarms: code -> text."""

@@ -40,6 +40,14 @@ class RemoteFiles(ApiPart):
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> Value:
         """Stop sharing a file."""
 
+    @declared("files.log")
+    def log(self, name: str = "", *, limit: int = 100) -> Value:
+        """The latest changes."""
+
+    @declared("files.rollback")
+    def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> Value:
+        """Restore one file or all."""
+
     @declared("files.results", _results)
     def results(
         self, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS

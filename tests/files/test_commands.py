@@ -153,6 +153,50 @@ def test_history_rollback_and_removal(site: Site, tmp_path: Path) -> None:
     assert "there is no file r.table" in site.run("files", "get", "r.table").stderr
 
 
+@pytest.mark.parametrize("site", [2], indirect=True)
+def test_log_and_rollback_include_the_versions_of_single_hosts(site: Site) -> None:
+    def rows(*words: str) -> list[tuple[object, ...]]:
+        found = json.loads(site.out("files", "log", *words, "--json"))
+        return [(each["name"], each["node"], each["compressed"] is not None) for each in found]
+
+    site.out("files", "put", "other.txt", "-", given=ANN)
+    first = str(site.put(ANN)["revision"])
+    site.put(BEN)
+    site.put(EVE, "--node", "mx1")
+    site.out("files", "put", "other.txt", "-", given=BEN)
+    site.out("config", "set", "mail/limit", "5", "--node", "mx1")
+    assert rows("--limit", "2") == [("other.txt", None, True), ("r.table", "mx1", True)]
+
+    changes = json.loads(site.out("files", "rollback", first, "r.table", "--json"))
+    assert sorted(map(results, changes)) == [["written"], ["written", "written"]]
+    assert (site.indexes(), site.out("files", "get", "other.txt")) == ([ANN, ANN], BEN)
+    assert set(rows("r.table")[:2]) == {("r.table", None, True), ("r.table", "mx1", False)}
+    assert "other.txt rolled back" in site.out("files", "rollback", first)
+    assert site.out("files", "rollback", first) == "nothing has changed since\n"
+    assert site.out("config", "get", "mail/limit", "--node", "mx1") == "5\n"
+
+    assert "there is no file s.table" in site.run("files", "rollback", first, "s.table").stderr
+    assert "use `files rollback`" in site.run("config", "rollback", first, "--prefix", "r.table").stderr
+    assert "there is no file r.table of mx1" in site.run("files", "remove", "r.table", "--node", "mx1").stderr
+
+
+def test_put_warns_if_postfix_would_miss_a_pattern_file(site: Site, tools: Path) -> None:
+    patterns, changed = f"cidr:{site.folder}/mx0/c.cidr", f"hash:{site.folder}/mx0/changed"
+    (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}\n")
+    assert "postscreen_access_list lacks the table" in site.out("files", "put", "c.cidr", "-", given=ANN)
+    assert "c.cidr acts only after a reload" in site.out("files", "list")
+    (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}, {changed}\n")
+    assert "lacks" not in site.out("files", "put", "c.cidr", "-", given=BEN)
+
+
+def test_an_editor_that_is_missing_leaves_no_draft(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(site.folder))
+    monkeypatch.setenv("VISUAL", "no-such-editor")
+    site.put(ANN)
+    assert "$EDITOR" in site.run("files", "edit", "r.table").stderr
+    assert not list(site.folder.glob("*-r.table"))
+
+
 def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def editor(filename: str) -> None:
         Path(filename).write_text(Path(filename).read_text() + BEN)
@@ -176,7 +220,7 @@ def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: Site, monkeypat
 
 def test_a_host_that_takes_too_long_is_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
-    monkeypatch.setattr(postfix, "check_use", lambda folder: go_on.wait(60))
+    monkeypatch.setattr(postfix, "check_use", lambda folder: go_on.wait(60) and [])
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
     go_on.set()
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])

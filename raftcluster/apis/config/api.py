@@ -287,15 +287,7 @@ class Config:
         differences = self.diff(revision, None, prefix)
         if not differences:
             return 0
-        if len(differences) > limits.TRANSACTION_KEYS:
-            raise Rejected(
-                f"{len(differences)} keys would change, more than {limits.TRANSACTION_KEYS} at once",
-                subject="rollback",
-                remedy="name a prefix",
-            )
-        conditions = [[key, "revision", after.revision if after else 0] for key, _, after in differences]
-        changes = [["set", key, before.value] if before else ["delete", key] for key, before, _ in differences]
-        return self.transact(conditions, changes, reason=reason, author=author, deadline=deadline)
+        return self.transact(*history.reversal(differences), reason=reason, author=author, deadline=deadline)
 
     arollback = twin(rollback)
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftcluster import codec
+from raftcluster import codec, limits
+from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.host import Host
 from raftcluster.machines.config.change_chain import Proof, ProofPosition, prove, read_proof
@@ -68,6 +70,15 @@ def differences(host: Host, first: int, second: int | None, prefix: str) -> list
     after = values_at(host, newest_revision(host) if second is None else second, prefix)
     pairs = [Difference(key, before.get(key), after.get(key)) for key in sorted(before.keys() | after.keys())]
     return [each for each in pairs if _packed(each.before) != _packed(each.after)]
+
+
+def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[Value]]]:
+    """The conditions and changes of a transaction that takes these differences back. Raises `Rejected` for too many."""
+    if len(found) > limits.TRANSACTION_KEYS:
+        text = f"{len(found)} keys would change, more than {limits.TRANSACTION_KEYS} at once"
+        raise Rejected(text, subject="rollback", remedy="name a prefix")
+    conditions = [[key, "revision", after.revision if after else 0] for key, _, after in found]
+    return conditions, [["set", key, before.value] if before else ["delete", key] for key, before, _ in found]
 
 
 def verify(host: Host) -> Proof:

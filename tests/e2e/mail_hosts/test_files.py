@@ -17,8 +17,8 @@ def test_postfix_follows_a_change_at_another_host_and_needs_no_node(system_log: 
         before = str(first.asked("status")["config_revision"])
         assert first.put("clients.cidr", "10.77.0.0/24 REJECT\n").returncode == 0
         assert second.answer("ann") == 554
-        first.said("config", "rollback", before, "--prefix", "files/")
-        eventually(lambda: second.answer("ben") == 250)
+        first.said("files", "rollback", before)
+        assert second.answer("ben") == 250
 
         assert "clients.cidr, line 1: non-null host address bits" in first.put("clients.cidr", "10.0.0.1/8 OK").stderr
         first.said("config", "set", "files/recipients.table", table("eve") + "no-value\n")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.hosts import Hosts
-from tests.e2e.mail_hosts.quarantine_hosts import BODY, MARKED_BY_SENDER, quarantine_hosts
+from tests.e2e.mail_hosts.quarantine_hosts import BODY, MARKED_BY_SENDER, RECEIVER, quarantine_hosts
 from tests.support.helpers import eventually
 
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
@@ -27,6 +27,7 @@ def test_mail_is_released_at_another_host_to_its_envelope_recipient_after_the_fi
         (row,) = site.held(2)
         assert (row["node"], row["first"], row["recipients"]) == ("mx1", ANN, 2)
         assert f"To: boss@{DOMAIN}" in site.nodes[3].said("quarantine", "show", row["id"], "--headers")
+        assert RECEIVER in site.nodes[2].said("status")
         site.nodes[2].said("quarantine", "release", row["id"], "1")
         assert BODY.replace("\r", "") in site.postfix[2].delivered("held")
 
