@@ -51,7 +51,7 @@ def files() -> None:
 def put(name: str, file: BinaryIO, **how: Any) -> None:
     """Share the content of FILE as NAME. FILE may be - for standard input; each host's result is shown.
 
-    The same content again changes nothing. The exit code is 1 if a host that runs has not written it.
+    The same content again changes nothing. The exit code is 1 if a host with a folder runs and has not written it, or none has one.
     """
     _report(_results(name, _put(name, _read(name, file), how), how))
 
@@ -201,6 +201,9 @@ def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored")
 
     output.result(result, show if changes else "nothing has changed since")
     for change in changes:
+        if verb != "removed" and all(each["result"] == "no folder" for each in change["hosts"]):
+            remedy = "start the nodes with --files or RAFTCLUSTER_FILES; they then write it"
+            fail(RaftclusterError(f"{change['name']} is written on no host", subject=change["name"], remedy=remedy))
         if failed := [each["node"] for each in change["hosts"] if each["result"] in ("failed", "late")]:
             name, remedy = change["name"], "a host keeps its former file until the cause is corrected"
             fail(RaftclusterError(f"{name} is not written on {', '.join(failed)}", subject=name, remedy=remedy))
