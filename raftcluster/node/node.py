@@ -334,7 +334,7 @@ class Node(Closing):
             self._teardown = Teardown(
                 directory, keystore, self.id, self._recorder, self._outlet.sync, installed_software.prefix_for(path)
             )
-            self._sponsor = Sponsor(host, roster, lambda: self.members, mesh) if roster else None
+            self._sponsor = Sponsor(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None
             self._admission = Admission(
                 host,
                 on_refused=self._auditor.refused,

@@ -210,6 +210,10 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
     hosts.formed()
     eventually(lambda: not alarm(1) and not alarm(2), what="the alarm ends")
 
+    hosts.stop(2)
+    hosts.start(2, **new, name="post")
+    hosts.logged("mx2 is a member of cluster mail, but its settings name post")
+
 
 def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
     del hosts.peers[1:]

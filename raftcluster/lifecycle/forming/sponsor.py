@@ -38,9 +38,10 @@ WAY_OUT: Final = (
 class Sponsor(Background):
     """Of a node with a roster. Its own thread watches links and members; `answer` runs on stream threads."""
 
-    def __init__(self, host: Host, roster: Roster, members: Callable[[], Members], mesh: Mesh) -> None:
+    def __init__(self, host: Host, cluster: str, roster: Roster, members: Callable[[], Members], mesh: Mesh) -> None:
         super().__init__("forming")
         self._host, self._roster, self._members, self._mesh = host, roster, members, mesh
+        self._cluster = cluster
         self._unlinked_since: dict[str, float] = {}
         self._inviting = threading.Lock()
         self._was_complete = False
@@ -62,7 +63,11 @@ class Sponsor(Background):
         return {"forming": f"the cluster is not formed yet: {self.unfinished}. Start all listed hosts; {WAY_OUT}"}
 
     def _difference(self) -> str:
-        """Names the linked members with other settings. One that was forgotten would admit a removed host again."""
+        """The fault of this node's settings, if any. A member that was forgotten would admit a removed host again."""
+        if self._roster.name != self._cluster:
+            return (
+                f"{self._host.name} is a member of cluster {self._cluster}, but its settings name {self._roster.name}"
+            )
         own, hellos = self._roster.hello[ROSTER], [link.hello for link in self._mesh.links().values()]
         others = ", ".join(sorted(str(each.get("name")) for each in hellos if each.get(ROSTER, own) != own))
         remedy = "give all members the same, and restart them"
@@ -125,8 +130,6 @@ class Sponsor(Background):
             return FormingAnswer(WAIT, f"it is a member without a quorum; start the other members, or {WAY_OUT}")
         if view.active is None:
             raise unfounded()
-        if view.facts and view.facts.name != self._roster.name:
-            return FormingAnswer(WAIT, f"it is a member of cluster {view.facts.name}, not of {self._roster.name}")
         root_hash, member = certificate_hash(view.active.root), view.named(name)
         token = protocol.token(self._roster, name, question.token_id, root_hash)
         if earlier is not None and earlier.public_key == token.public_key() and not earlier.revoked:
