@@ -94,7 +94,7 @@ def test_each_host_writes_a_file_and_reports_its_result(site: Site) -> None:
     site.cluster.stop(2)
     site.cluster.start(2, files=None)
     assert results(site.put(ANN + BEN)) == ["written", "written", "no folder"]
-    nowhere = site.run("files", "put", "r.table", "-", "--node", "mx2", given=EVE)
+    nowhere = site.run("files", "put", "r.table", "-", "--node", "mx2", given=EVE + BEN)
     assert (nowhere.returncode, "r.table is written on no host" in nowhere.stderr) == (1, True)
 
 
