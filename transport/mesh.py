@@ -300,7 +300,10 @@ class Mesh:
                 try:
                     self._trust.admit(link.connection.certificate)
                 except Refused as refused:
-                    self._refuse(link, refused)
+                    if refused.reason == "pin":  # A generation can come into force before its last link is replaced.
+                        self._end(link, "its key has been replaced")
+                    else:
+                        self._refuse(link, refused)
                 if not self._can_reach(link.peer):
                     self._end(link, "cut off")
         while self._relinks:

@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Any
 
@@ -435,6 +436,15 @@ def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyP
     eventually(served, what="a place is free again")
     for stream in streams:
         stream.close()
+
+
+def test_a_link_that_outlives_its_key_ends_without_a_refusal(nodes: Nodes) -> None:
+    a, b = nodes.start("a"), nodes.start("b")
+    members = nodes.introduce()
+    nodes.linked()
+    a.mesh.configure({**members, "b": replace(members["b"], pins=frozenset([bytes(32)]))})
+    until(lambda: Down("b", "its key has been replaced") in a.seen, "the link is down", a)
+    until(lambda: "pin" in a.mesh.refusals, "the former key opens no new link", a, b)
 
 
 def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
