@@ -24,7 +24,7 @@ from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterView
 from raftcluster.transport.certificates import fingerprint, sign, verify
 from raftcluster.transport.connect import dial_untrusted
-from raftcluster.transport.handshake import printable
+from raftcluster.transport.handshake import NO_CLUSTER, printable
 from raftcluster.transport.ports import Links
 
 log = logging.getLogger("raftcluster.cluster")
@@ -162,7 +162,7 @@ class RecoveryInquiry(Background):
         greeting = stream.greeting
         stream.close()
         statement = RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins)
-        if statement is None and greeting["cluster"] != cluster_id:
+        if statement is None and greeting["cluster"] not in (cluster_id, NO_CLUSTER):  # An empty host replaces itself.
             other_clusters[member.node_id] = (
                 f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. If it was made "
                 f"by mistake, raftcluster destroy it there; {emptied_remedy(member.name)}"

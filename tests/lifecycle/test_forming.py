@@ -17,6 +17,7 @@ import raftcluster
 from raftcluster import Refusal, Rejected, Roster, Service, Unavailable, limits
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.membership.joining import join
+from raftcluster.membership.recovery_statement import RecoveryInquiry
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER
@@ -108,7 +109,11 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     hosts.empty(1)
     hosts.start(1)
     hosts.logged("the former mx1 is replaced when it has been away for 60 s")
-    assert not hosts.has_node(1) and hosts.services[2].node.members.get("mx1").node_id == former
+    member = hosts.services[2].node
+    assert not hosts.has_node(1) and member.members.get("mx1").node_id == former
+    inquiry = RecoveryInquiry(member._runtime, member.mesh)
+    inquiry._ask(member.members.get("mx1"), cluster)
+    assert inquiry.troubles() == {}, "an empty host is no other cluster"
     monkeypatch.setattr(limits, "REPLACE_SECONDS", 0)
     assert hosts.formed() == cluster
     node = hosts.services[1].node
