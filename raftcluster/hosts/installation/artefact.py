@@ -53,6 +53,7 @@ GLIBC: Final = 28
 """The minor version of the oldest C library that hosts may have: that of Red Hat 8."""
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies under older versions of Python only, which pip leaves out when a newer one runs it."""
+_GIVE: Final = "give --artefact a FOLDER that `raftcluster artefact FOLDER` has made where pip reaches a package index"
 _REBUILD: Final = "rebuild it: raftcluster artefact FOLDER"
 _SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "raftcluster", "storage", "transport", "cli")
 _NAME: Final = re.compile(
@@ -184,7 +185,7 @@ def build(folder: Path) -> Artefact:
         raise Refusal(
             f"{PACKAGE} runs here without being installed: its version is unknown",
             subject=PACKAGE,
-            remedy="install it, or name a wheelhouse",
+            remedy=f"install it, or {_GIVE}",
         ) from error
     with tempfile.TemporaryDirectory(prefix="raftcluster-build-") as temporary:
         checkout = _checkout(installed)
@@ -260,10 +261,15 @@ def _parse(name: str) -> re.Match[str]:
 
 
 def _checkout(installed: Distribution) -> Path | None:
-    """The sources of an editable installation."""
-    url = json.loads(installed.read_text("direct_url.json") or "{}").get("url", "")
-    path = Path(unquote(urlsplit(url).path)) if url.startswith("file:") else None
-    return path if path is not None and (path / "pyproject.toml").is_file() else None
+    """The folder of sources from which it was installed, if any. Raises `Refusal` if that is gone."""
+    origin = json.loads(installed.read_text("direct_url.json") or "{}")
+    if "dir_info" not in origin:
+        return None
+    path = Path(unquote(urlsplit(origin["url"]).path))
+    if not (path / "pyproject.toml").is_file():  # What an index has under this name may be another program.
+        text = f"{PACKAGE} was installed from {path}, which is gone"
+        raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_GIVE}")
+    return path
 
 
 def _copy(checkout: Path, target: Path) -> Path:
@@ -293,6 +299,6 @@ def _run_pip(verb: str, *words: str) -> None:
     try:
         result = run([sys.executable, "-m", "pip", verb, *options, *words], "", SECONDS, env)
     except Unavailable as error:
-        raise Refusal(f"pip: {error.message}", subject="pip", remedy="name a wheelhouse") from error
+        raise Refusal(f"pip: {error.message}", subject="pip", remedy=_GIVE) from error
     if result.status != 0:
-        raise Refusal(f"pip cannot build the wheels: {result.complaint}", subject="pip", remedy="name a wheelhouse")
+        raise Refusal(f"pip cannot build the wheels: {result.complaint}", subject="pip", remedy=_GIVE)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import subprocess
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 
 from raftcluster import limits, native
 from raftcluster.errors import Refusal
-from raftcluster.hosts.installation.artefact import Wheel, _copy, read, seal
+from raftcluster.hosts.installation.artefact import Wheel, _copy, build, read, seal
 
 OURS = "raftcluster-0.1.0-py3-none-any.whl"
 NATIVE = "cffi-2.1.1-cp311-cp311-manylinux2014_x86_64.manylinux_2_17_x86_64.whl"
@@ -116,3 +118,10 @@ def test_an_outdated_extension_is_not_shipped(tmp_path: Path, caplog: pytest.Log
         source.write("# changed\n")
     assert list(_copy(checkout, tmp_path / "source").rglob("*.so")) == []
     assert "this release has no C extension" in caplog.text
+
+
+def test_sources_that_are_gone_are_not_fetched_by_their_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "direct_url.json").write_text(json.dumps({"url": (tmp_path / "gone").as_uri(), "dir_info": {}}))
+    monkeypatch.setattr(metadata, "distribution", lambda name: metadata.PathDistribution(tmp_path))
+    with pytest.raises(Refusal, match=r"which is gone.*--artefact"):
+        build(tmp_path / "release")
