@@ -180,4 +180,5 @@ def recover(is_preview: bool, confirm: str | None, force: bool, reason: str) -> 
         f"{name} has to join again: raftcluster invite {name}, then there raftcluster rejoin --invited ADDRESS"
         for name in done.removed
     ]
-    output.result(asdict(done), "\n".join([begun, *others]))
+    by_itself = ["a host with RAFTCLUSTER_PEERS joins by itself once its data directory is empty"] if others else []
+    output.result(asdict(done), "\n".join([begun, *others, *by_itself]))
