@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import HostPaths
+from raftcluster.hosts.installation.paths import FILES, HostPaths
 from raftcluster.membership.cleanup import MARKER
 from tests.e2e.machines import Machine
 from tests.e2e.site import bare, traces
@@ -81,3 +81,16 @@ def test_the_removal_is_cut_off_before_each_of_its_commands(tmp_path: Path) -> N
                 assert [Path(each).name for each in kept] == ["destroyed", "1.tombstone"], lines[number]
                 machine.said("rm", "-r", PLACE.directory)
                 assert traces(machine) == before, lines[number]
+
+
+def test_shared_tables_outlast_the_removal(tmp_path: Path) -> None:
+    with bare(tmp_path, 1, 0) as site:
+        (machine,) = site.machines
+        machine.run("rm", "-rf", PLACE.directory)
+        installed(machine)
+        assert machine.said("stat", "-c", "%U %a", FILES) == "raftcluster 755\n"
+        machine.said("install", "-o", "raftcluster", "-m", "644", "/dev/null", f"{FILES}/recipients.table")
+        done = machine.run(f"{PLACE.prefix}/uninstall", "destroyed")
+        assert (done.returncode, f"the tables in {FILES} stay" in done.stderr) == (0, True)
+        assert machine.said("stat", "-c", "%U %a", FILES, f"{FILES}/recipients.table") == "root 755\nroot 644\n"
+        assert machine.run("id", "raftcluster").returncode != 0
