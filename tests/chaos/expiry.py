@@ -57,12 +57,15 @@ def start(day: int, *nodes: Served, failpoint: str = "") -> None:
 
 
 def wait_until_renewed(*nodes: Served) -> None:
-    """Exactly these nodes vote, with new certificates and their old data."""
+    """Exactly these nodes vote, with new certificates and their old data. The one alarm is that of a member which is away."""
 
     def is_renewed(node: Served) -> bool:
         with suppress(RaftclusterError):
             status = node.client.status()
-            is_well = status["leader"] and not status["alarms"] and node.client.certs.show()["pending"] is None
+            expected = {"member-down"} if len(status["members"]) > len(nodes) else set()
+            is_well = (
+                status["leader"] and {*status["alarms"]} == expected and node.client.certs.show()["pending"] is None
+            )
             return bool(is_well and status.get("certificate_days", 0) >= 89 and len(status["voters"]) == len(nodes))
         return False
 
