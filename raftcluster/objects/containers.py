@@ -1,16 +1,18 @@
 """Ready-made objects that hold values by key: `Dict`, `Set` and `Counter`.
 
 They are written like any user's class. Their commands are replicated, so a released one never changes: new behaviour
-needs a new command.
+needs a new command, which is marked as `added`.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar, overload
 
-from raftcluster.objects.methods import command
+from raftcluster.codec import Value
+from raftcluster.internal.arguments import invalid
+from raftcluster.objects.methods import added, checked_by, command
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Bound, NoSuchKey, Table
 from raftcluster.objects.twins import has_twin
@@ -21,6 +23,13 @@ T = TypeVar("T")
 
 _CLEARED_ROWS: Final = 1_000
 """One command removes at most this many rows, because all other calls wait while it runs."""
+
+
+def _check_ttl(arguments: Mapping[str, Value]) -> None:
+    """Raise `Rejected` for a `ttl` with which a write would not store its entry, but remove the one that is there."""
+    ttl = arguments.get("ttl")
+    if ttl is not None and not ttl > 0:  # This refuses NaN, too.
+        raise invalid("ttl", ttl, "give more than 0 seconds, or None for an entry that never expires")
 
 
 class _Container(Replicated, Generic[K, V]):
@@ -79,7 +88,8 @@ class Dict(_Container[K, V]):
         class Users(Dict[str, User], name="users"): ...
 
     Reading or deleting a missing key with `[]` raises `NoSuchKey`. A method with the argument `ttl` writes entries that
-    expire after this many seconds. Without `ttl` they never expire, even if the entries that they replace did.
+    expire after this many seconds. Without `ttl` they never expire, even if the entries that they replace did. A
+    handle refuses a `ttl` of 0 or less with `Rejected`.
     """
 
     @overload
@@ -126,17 +136,20 @@ class Dict(_Container[K, V]):
         """Do the same as `values`, for `async for`."""
         return self.table.avalues(prefix, start=start, stop=stop)
 
+    @checked_by(_check_ttl)
     @command
     def set(self, key: K, value: V, ttl: float | None = None) -> None:
         """Store `value` under `key`. With `ttl` the entry expires after this many seconds."""
         self.table.set(key, value, ttl=ttl)
 
+    @checked_by(_check_ttl)
     @command
     def update(self, entries: Mapping[K, V], ttl: float | None = None) -> None:
         """Store all of `entries` in one command, so that either all are written or none."""
         for key, value in entries.items():
             self.table.set(key, value, ttl=ttl)
 
+    @checked_by(_check_ttl)
     @command
     def setdefault(self, key: K, value: V, ttl: float | None = None) -> V:
         """Store `value` under `key`, unless the key has an entry already.
@@ -145,12 +158,14 @@ class Dict(_Container[K, V]):
             The value that the key has now.
 
         Raises:
-            Rejected: That value is larger than the 16 KiB that a command may return. Nothing was stored.
+            Rejected: That value is larger than the 16 KiB that a command may return. Nothing was stored. For such
+                a value use `compare_and_set(key, None, value)`, and then `get`.
         """
         if key not in self.table:
             self.table.set(key, value, ttl=ttl)
         return self.table.get(key, value)
 
+    @checked_by(_check_ttl)
     @command
     def compare_and_set(self, key: K, expected: V | None, value: V, ttl: float | None = None) -> bool:
         """Store `value` under `key` if its present value equals `expected`. A missing entry counts as None.
@@ -176,7 +191,8 @@ class Dict(_Container[K, V]):
             The entry's value, or `default` if there was no entry.
 
         Raises:
-            Rejected: The value is larger than the 16 KiB that a command may return. The entry stays; use `delete`.
+            Rejected: The value is larger than the 16 KiB that a command may return. The entry stays. For such a
+                value use `get`, and then `delete`, which returns True to only one of several callers.
         """
         value = self.table.get(key, default)
         self.table.delete(key)
@@ -201,6 +217,7 @@ class Set(_Container[K, None]):
     An item is a text, a number, or a tuple of these.
     """
 
+    @checked_by(_check_ttl)
     @command
     def add(self, item: K, ttl: float | None = None) -> bool:
         """Add the item.
@@ -210,6 +227,9 @@ class Set(_Container[K, None]):
 
         Returns:
             True if the item is new, and False if it was in the set already.
+
+        Raises:
+            Rejected: `ttl` is 0 or less.
         """
         is_new = item not in self.table
         self.table.set(item, None, ttl=ttl)
@@ -220,13 +240,45 @@ class Set(_Container[K, None]):
         """Remove the item, and return whether it was in the set."""
         return self.table.delete(item)
 
+    @added
+    @command
+    def update(self, items: Iterable[K], ttl: float | None = None) -> None:
+        """Add all of `items` in one command, so that either all are added or none. `ttl` is that of `add`."""
+        _check_ttl({"ttl": ttl})
+        for item in items:
+            self.table.set(item, None, ttl=ttl)
+
+    @added
+    @command
+    def remove(self, item: K) -> None:
+        """Remove the item.
+
+        Raises:
+            NoSuchKey: The item is not in the set.
+        """
+        if not self.table.delete(item):
+            raise NoSuchKey(f"{self.name} has no item {item!a:.100}", subject=self.name)
+
+    @added
+    @command
+    def pop(self) -> K:
+        """Remove the first item in the order of the set, and return it. No other caller gets the same item.
+
+        Raises:
+            NoSuchKey: The set is empty.
+        """
+        for item in self.table:
+            self.table.delete(item)
+            return item
+        raise NoSuchKey(f"{self.name} is empty", subject=self.name)
+
 
 class Counter(_Container[str, int]):
     """Replicated whole numbers, one for each key. Each begins at 0.
 
         class Visits(Counter, name="visits"): ...
 
-    For a single number, leave the key out. `in`, `len` and iteration see the keys that were added to and not reset.
+    For a single number, leave the key out. `in`, `len` and iteration see the keys that were written and not reset.
     """
 
     @has_twin
@@ -251,6 +303,14 @@ class Counter(_Container[str, int]):
         number = self.table.get(key, 0) + amount
         self.table.set(key, number)
         return number
+
+    @added
+    @command
+    def set(self, number: int, key: str = "") -> int:
+        """Make `number` the number of `key`, and return what it was before."""
+        before = self.table.get(key, 0)
+        self.table.set(key, number)
+        return before
 
     @command
     def reset(self, key: str = "") -> int:

@@ -289,6 +289,8 @@ def _members(kind: type, root: type) -> Iterator[_Member]:
         for name, value in list(vars(owner).items()):
             if name in ("name", "schema") and "_definition" in vars(owner):
                 continue  # The library has set these two, on a base that is a named object itself.
+            if isinstance(value, Method) and value.gives_way_in(kind):
+                continue
             if name not in replaced and (name == "__init__" or not name.startswith("__")):
                 # A plain method does not replace the command that it overrides, because it may call that command.
                 if not inspect.isfunction(value):

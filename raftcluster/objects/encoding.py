@@ -110,7 +110,7 @@ def encoding_of(annotation: Any, scope: Scope) -> Encoding:
         return _SIMPLE[origin]
     if origin is tuple and arguments and arguments[-1] is not Ellipsis:
         return _fixed_tuple([encoding_of(each, scope) for each in arguments])
-    if origin in (list, tuple, set, frozenset, abc.Sequence, abc.Set):
+    if origin in (list, tuple, set, frozenset, abc.Sequence, abc.Set, abc.Iterable):
         return _collection(origin, encoding_of(arguments[0], scope) if arguments else ANY)
     if origin in (dict, abc.Mapping):
         return _mapping(*[encoding_of(each, scope) for each in arguments or (Any, Any)])
@@ -272,10 +272,10 @@ def _checked_container(value: Any, kinds: Any, wanted: str) -> Any:
 
 def _collection(origin: Any, item: Encoding) -> Encoding:
     """Return the encoding of a list, a set or a tuple of any length. Each is stored as a list."""
-    kind = {abc.Sequence: list, abc.Set: frozenset}.get(origin, origin)
+    kind = {abc.Sequence: list, abc.Iterable: list, abc.Set: frozenset}.get(origin, origin)
     text = f"tuple[{item.text}, ...]" if kind is tuple else f"{kind.__name__}[{item.text}]"
     is_set = kind in (set, frozenset)
-    accepted = abc.Set if is_set else abc.Sequence
+    accepted = abc.Set if is_set else abc.Iterable if origin is abc.Iterable else abc.Sequence
 
     def encode(value: Any) -> Value:
         items = list(map(item.encode, _checked_container(value, accepted, text)))

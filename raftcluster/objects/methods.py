@@ -12,6 +12,8 @@ from raftcluster.objects.encoding import Encoding, Mismatch, Scope, convert_fiel
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Check = Callable[[Mapping[str, Value]], None]
+"""A function that gets the encoded arguments of a call by name, and raises `Rejected` for invalid ones."""
 
 
 def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
@@ -35,6 +37,30 @@ def read(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
     return Method(function, is_command=False)
 
 
+def added(method: Method[P, R]) -> Method[P, R]:
+    """Mark a command or read that a ready-made object has gained after its first release.
+
+    A program's class may have that name already. Its own attribute stays in force, even if it comes from a mixin that
+    is listed after the ready-made object.
+    """
+    method.is_added = True
+    return method
+
+
+def checked_by(check: Check) -> Callable[[Method[P, R]], Method[P, R]]:
+    """Have a handle pass the encoded arguments of each call to `check`, which may raise, before it sends the call.
+
+    This is how a released command refuses more than it did. Its body cannot, because the nodes of that release would
+    still apply the call.
+    """
+
+    def decorate(method: Method[P, R]) -> Method[P, R]:
+        method.check = check
+        return method
+
+    return decorate
+
+
 class Method(Generic[P, R]):
     """A command or a read as an attribute of its class. An instance of the class gets a `BoundMethod` from it."""
 
@@ -42,17 +68,33 @@ class Method(Generic[P, R]):
         self.function: Callable[..., Any] = function
         self.name = ""
         self.is_command = is_command
+        self.is_added = False
+        self.check: Check | None = None
+        self._defined_in: Any = None
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type, name: str) -> None:
         self.name = name
+        self._defined_in = owner
+
+    def gives_way_in(self, kind: type) -> bool:
+        """Return True if the method is `added`, and a later base of `kind` has an attribute of the same name."""
+        return self.is_added and any(self.name in vars(base) for base in _bases_after(self._defined_in, kind))
 
     @overload
     def __get__(self, instance: None, owner: type) -> Self: ...
     @overload
     def __get__(self, instance: object, owner: type) -> BoundMethod[P, R]: ...
     def __get__(self, instance: object, owner: type) -> Self | BoundMethod[P, R]:
+        if self.is_added and self.gives_way_in(owner):
+            later_bases = super(self._defined_in, owner if instance is None else instance)
+            return getattr(later_bases, self.name)  # type: ignore[no-any-return]
         return self if instance is None else BoundMethod(self, instance)
+
+
+def _bases_after(base: type, kind: type) -> tuple[type, ...]:
+    """Return the classes in which Python looks for an attribute of `kind` after it has looked in `base`."""
+    return kind.__mro__[kind.__mro__.index(base) + 1 :]
 
 
 class BoundMethod(Generic[P, R]):
@@ -109,6 +151,7 @@ class Signature:
         """Read the method's annotations. Raises `Mismatch` for a method that cannot be replicated."""
         self.function = method.function
         self.is_command = method.is_command
+        self._check = method.check
         if not inspect.isfunction(self.function):
             raise Mismatch("it is no plain method", "remove its other decorator")
         if inspect.iscoroutinefunction(self.function) or inspect.isasyncgenfunction(self.function):
@@ -149,6 +192,7 @@ class Signature:
         Raises:
             TypeError: An argument is missing, unknown or given twice.
             Mismatch: An argument does not have its annotated type.
+            Rejected: The method's `check` has refused an argument.
         """
         given = dict(zip(self._positional, arguments, strict=False))
         given.update(named)
@@ -160,6 +204,8 @@ class Signature:
                 given[name] = self._encodings[name].encode(value)
         except Mismatch as error:
             raise Mismatch(f"{name}: {error}") from None
+        if self._check is not None:
+            self._check(given)
         return given
 
     def decode(self, given: Value) -> dict[str, Any]:

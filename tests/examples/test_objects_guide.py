@@ -105,6 +105,8 @@ def test_the_snippets_run_from_top_to_bottom(
                 run(source)
         assert names["Users"](node)["anna"] == names["User"]("Anna", 100)
         assert "192.0.2.7" in names["Blocked"](node) and names["Visits"](node).get("/") == 1
+        assert names["first"] == "192.0.2.1"
+        assert names["Visits"](node).get("/about") == 1000
         assert names["delivery"].item == "scan" and names["jobs"].get(wait=0) is None
         assert names["left"] == 90 and names["Limits"](node).sent["ben"] == 10
         assert asyncio.run(names["handle"]("dora")) == 1

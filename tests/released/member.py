@@ -50,6 +50,12 @@ class Member:
             "release": ("127.0.0.1", release_port),
         }
 
+    def add_own_names(self) -> None:
+        """Add the object of `own_names` to those of `equip`."""
+        from tests.released.own_names import Tags
+
+        self.machines.append(Tags())
+
     def init(self) -> None:
         raftcluster.init(self.path, cluster="mail", **self.place)
 
@@ -159,6 +165,12 @@ class Member:
 
         with raftcluster.Worker(socket, timeout=SECONDS) as worker:
             objects.check(worker, mark)
+
+    def call_object(self, socket: str, name: str, method: str, *arguments: Any) -> Any:
+        """Call a method of the object `name`, as a worker of the node that has this socket."""
+        (kind,) = (type(each) for each in self.machines if each.name == name)
+        with raftcluster.Worker(socket, timeout=SECONDS) as worker:
+            return getattr(kind(worker, deadline=SECONDS), method)(*arguments)
 
     def hold(self, mark: str) -> str:
         """Hand a message with this subject to the node's quarantine, and return its id."""

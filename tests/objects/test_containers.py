@@ -1,0 +1,173 @@
+"""What `Dict`, `Set` and `Counter` have gained since release 0.2, on one host in memory."""
+
+import asyncio
+import math
+from typing import Generic, TypeVar
+
+import pytest
+
+from raftcluster import Rejected
+from raftcluster.objects import Counter, Dict, NoSuchKey, Set, Table, command, read
+from tests.objects.hosts import handle
+
+T = TypeVar("T")
+
+
+class Blocked(Set[str], name="blocked"): ...
+
+
+class Pairs(Set[tuple[str, int]], name="pairs"): ...
+
+
+class Visits(Counter, name="visits"): ...
+
+
+class Sizes(Dict[str, int], name="sizes"):
+    @command
+    def keep(self, key: str, ttl: float | None = None, expires: float | None = None) -> None:
+        self.table.set(key, 2, ttl=ttl, expires=expires)
+
+
+def test_a_counter_is_set():
+    visits, _ = handle(Visits)
+    assert visits.set(7) == 0
+    assert visits.add() == 8
+    assert visits.set(-1) == 8
+    assert asyncio.run(visits.aset(3, key="/")) == 0
+    assert dict(visits.table.items()) == {"": -1, "/": 3}
+
+
+@pytest.mark.parametrize("collect", [list, tuple, set, iter, dict.fromkeys])
+def test_a_set_is_updated_from_any_iterable(collect):
+    pairs, _ = handle(Pairs)
+    pairs.update(collect([("b", 1), ("a", 2), ("b", 1)]))
+    assert list(pairs) == [("a", 2), ("b", 1)]
+
+
+@pytest.mark.parametrize("items", ["abc", 7, ["a", 7], ["a", "b" * 600]])
+def test_a_faulty_update_adds_nothing(items):
+    blocked, _ = handle(Blocked)
+    with pytest.raises(Rejected):
+        blocked.update(items)
+    assert list(blocked) == []
+
+
+def test_pop_takes_the_items_in_order_and_skips_expired_ones():
+    pairs, host = handle(Pairs)
+    pairs.update([("a", number) for number in range(50)], ttl=5)
+    pairs.update([("c", 1), ("b", 1)])
+    host.advance(5)
+    assert pairs.pop() == ("b", 1)
+    assert pairs.pop() == ("c", 1)
+    with pytest.raises(NoSuchKey, match="pairs is empty"):
+        pairs.pop()
+
+
+def test_remove_needs_the_item():
+    blocked, _ = handle(Blocked)
+    blocked.update(["a", "b"])
+    blocked.remove("a")
+    with pytest.raises(KeyError, match="blocked has no item 'a'"):
+        blocked.remove("a")
+    assert list(blocked) == ["b"]
+
+
+def test_the_new_commands_of_a_set_have_twins():
+    blocked, _ = handle(Blocked)
+
+    async def work():
+        await blocked.aupdate(["a", "b", "c"])
+        await blocked.aremove("a")
+        return await blocked.apop()
+
+    assert asyncio.run(work()) == "b"
+    assert list(blocked) == ["c"]
+
+
+class OwnNames(Generic[T]):
+    """A program for release 0.2 has given these names to a command, a table and a plain method."""
+
+    update = Table(int)
+
+    @command
+    def pop(self, note: T) -> T:
+        self.update["pops"] = self.update.get("pops", 0) + 1
+        return note
+
+    def remove(self):
+        return "own"
+
+
+class MixinFirst(OwnNames[bytes], Set[str], name="own"): ...
+
+
+class MixinLast(Set[str], OwnNames[bytes], name="own"): ...
+
+
+@pytest.mark.parametrize("kind", [MixinFirst, MixinLast])
+def test_a_program_keeps_its_own_members_that_have_the_new_names(kind):
+    own, _ = handle(kind)
+    own.add("a")
+    assert own.pop(b"1") == b"1"
+    assert asyncio.run(own.apop(b"2")) == b"2"
+    assert own.update["pops"] == 2
+    assert own.remove() == "own"
+    assert list(own) == ["a"]
+    assert kind._definition.signatures["pop"] == "(note: bytes) -> bytes"
+
+
+def test_a_read_may_have_the_name_of_a_new_command():
+    class Own(Counter, name="own"):
+        @read
+        def set(self) -> list[str]:
+            return list(self)
+
+    own, _ = handle(Own)
+    own.add(key="a")
+    assert own.set() == ["a"]
+
+
+@pytest.mark.parametrize("ttl", [-5, 0, math.nan, -math.inf, math.inf])
+def test_a_ttl_that_would_remove_the_entry_is_refused(ttl):
+    sizes, _ = handle(Sizes)
+    blocked, _ = handle(Blocked)
+    sizes["a"] = 1
+    blocked.add("a")
+    for call in (
+        lambda: sizes.set("a", 2, ttl),
+        lambda: asyncio.run(sizes.aset("a", 2, ttl=ttl)),
+        lambda: sizes.update({"a": 2}, ttl=ttl),
+        lambda: sizes.setdefault("b", 2, ttl=ttl),
+        lambda: sizes.compare_and_set("a", 1, 2, ttl=ttl),
+        lambda: blocked.add("b", ttl=ttl),
+        lambda: blocked.update(["a"], ttl=ttl),
+    ):
+        with pytest.raises(Rejected, match=r"ttl=\S+ is invalid"):
+            call()
+    with pytest.raises(Rejected, match=r"ttl=\S+ is invalid"):
+        sizes.set.submit(lambda _, error: pytest.fail(str(error)), "a", 2, ttl=-5)
+    assert dict(sizes.items()) == {"a": 1}
+    assert list(blocked) == ["a"]
+
+
+@pytest.mark.parametrize("expiry", [{"ttl": -5}, {"ttl": 0}, {"expires": 1}, {"expires": -1}])
+def test_in_a_command_a_time_that_has_passed_ends_the_row_as_in_release_0_2(expiry):
+    sizes, _ = handle(Sizes)
+    sizes["a"] = 1
+    sizes.keep("a", **expiry)
+    assert "a" not in sizes
+
+
+@pytest.mark.parametrize("name", ["ttl", "expires"])
+def test_in_a_command_nan_is_refused(name):
+    sizes, _ = handle(Sizes)
+    sizes["a"] = 1
+    with pytest.raises(Rejected, match=f"{name}=nan is invalid"):
+        sizes.keep("a", **{name: math.nan})
+    assert sizes["a"] == 1
+
+
+def test_the_entry_of_a_worker_of_release_0_2_is_applied_as_its_nodes_apply_it():
+    blocked, host = handle(Blocked)
+    assert host.propose("blocked", ["add", {"item": "a", "ttl": -5.0}]) is True
+    assert "a" not in blocked
