@@ -31,7 +31,7 @@ GROUPS = {
     """,
     "Ready-made objects": """
         objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.QueueFull objects.RateLimit
-        objects.RateExceeded
+        objects.RateExceeded objects.named
     """,
     "Tests": "testing.Cluster testing.ReplicasDiffer testing.NotReplayed",
     "Nodes and workers": (

@@ -20,12 +20,14 @@ The package is a layer on `StateMachine`. To read it, follow one call:
    them.
 
 `upkeep` is a node's background work. `watch` has the iterators over changes, which read from a `change_cursor`, and
-`twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`.
+`twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`, and
+`naming` makes several objects of one class.
 """
 
 from raftcluster.internal.cursors import FellBehind
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.methods import BoundMethod, command, read
+from raftcluster.objects.naming import named
 from raftcluster.objects.queue import Delivery, Queue, QueueFull
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.rate_limit import RateExceeded, RateLimit
@@ -53,5 +55,6 @@ __all__ = [
     "Table",
     "Watch",
     "command",
+    "named",
     "read",
 ]

@@ -52,10 +52,10 @@ def recipe_of(machine: StateMachine) -> Recipe:
         is_object=isinstance(machine, Replicated),
         module=kind.__module__,
         file=os.path.abspath(file),
-        class_name=kind.__qualname__,
+        class_name=_name_in(module, kind),
         is_script=kind.__module__ == "__main__" or is_being_imported,
     )
-    if not os.path.isfile(file) or _find(module, kind.__qualname__) is not kind:
+    if not os.path.isfile(file) or _find(module, recipe.class_name) is not kind:
         return recipe._replace(obstacle="another process cannot import it; define it at the top level of a file")
     if recipe.is_object:
         return recipe
@@ -66,6 +66,13 @@ def recipe_of(machine: StateMachine) -> Recipe:
         obstacle = f"its attribute {others[0]} cannot be copied; use a subclass whose constructor has no parameters"
         return recipe._replace(obstacle=obstacle)
     return recipe._replace(is_constructed=bool(others), attributes=repr(literals))
+
+
+def _name_in(module: ModuleType | None, kind: type) -> str:
+    """Return the name by which the module has the class. For one that `named` has made, that is its variable's."""
+    if module is None or not kind.__qualname__.startswith("named("):
+        return kind.__qualname__
+    return next((name for name, value in vars(module).items() if value is kind), kind.__qualname__)
 
 
 def _find(module: object, class_name: str) -> Any:

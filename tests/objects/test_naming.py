@@ -1,0 +1,55 @@
+"""`named` makes several objects of one class."""
+
+import pytest
+
+from raftcluster import Rejected
+from raftcluster.objects import Counter, Dict, Replicated, Table, command, named
+from raftcluster.testing import Cluster, ReplicasDiffer
+from tests.objects.hosts import ObjectHost, handle
+
+
+class Hashes(Replicated, name="hashes", version=3):
+    rows = Table(int)
+
+    @command
+    def store(self, text: str, is_faulty: bool = False) -> None:
+        self.rows[text] = hash(text) if is_faulty else len(text)
+
+
+OtherHashes = named(Hashes, "other_hashes")
+
+
+def test_objects_of_one_class_have_their_own_rows():
+    kinds = [named(Counter, name) for name in ("visits", "errors")]
+    host = ObjectHost(*kinds, Hashes, OtherHashes)
+    visits, errors = (kind(host) for kind in kinds)
+    visits.add(5)
+    assert [visits.get(), errors.get()] == [5, 0]
+    OtherHashes(host).store("ab")
+    assert [OtherHashes(host).rows.get("ab"), Hashes(host).rows.get("ab")] == [2, None]
+    assert OtherHashes.schema == 3
+
+
+def test_it_has_the_types_that_a_subclass_has():
+    class Sizes(Dict[str, int], name="sizes"): ...
+
+    kind = named(Dict[str, int], "sizes")
+    assert kind._definition.signatures == Sizes._definition.signatures
+    sizes, _ = handle(kind)
+    with pytest.raises(Rejected, match="str where int"):
+        sizes["a"] = "b"
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "text"),
+    [(dict[str, int], "a", "kind="), ("a", Counter, "kind="), (Counter, "A b", "name="), (Counter, None, "name=")],
+)
+def test_nonsense_is_refused(kind, name, text):
+    with pytest.raises(Rejected, match=text):
+        named(kind, name)
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_the_test_cluster_repeats_its_commands_in_another_process():
+    with pytest.raises(ReplicasDiffer, match=r"OtherHashes\.store"), Cluster(1, OtherHashes) as cluster:
+        OtherHashes(cluster[0]).store("ab", is_faulty=True)
