@@ -15,6 +15,7 @@ from raftcluster.internal.request_ids import request_id
 from raftcluster.objects.context import Function, outside_command
 from raftcluster.objects.definition import WATCH, Definition
 from raftcluster.objects.encoding import Mismatch
+from raftcluster.objects.large_results import explained
 from raftcluster.objects.rows import ObjectRows, Page
 
 
@@ -78,7 +79,7 @@ class Handle:
 
         def on_result(plain: Value, error: RaftclusterError | None) -> None:
             if error is not None:
-                return callback(None, self._in_own_class(error) if isinstance(error, Rejected) else error)
+                return callback(None, self._of_command(error, method.name) if isinstance(error, Rejected) else error)
             try:
                 result = self._decode_result(method, plain)
             except OutcomeUnknown as unknown:
@@ -162,14 +163,14 @@ class Handle:
         try:
             return self._require_host().propose(self._definition.name, command, deadline=self._deadline)
         except Rejected as error:
-            raise self._in_own_class(error) from None
+            raise self._of_command(error, command[0]) from None
 
     async def _apropose(self, command: Value) -> Value:
         host = self._host or self._require_host()
         try:
             return await host.apropose(self._definition.name, command, deadline=self._deadline)
         except Rejected as error:
-            raise self._in_own_class(error) from None
+            raise self._of_command(error, command[0]) from None
 
     def _read(self, request: Value) -> Value:
         definition = self._definition
@@ -193,6 +194,10 @@ class Handle:
             text = f"another version of {self._definition.name}.{method.name} has run, and returned {error}"
             remedy = "do not repeat it; give a method a new name when the type of its result changes"
             raise (NotRepeatable if method.is_command else Rejected)(text, subject="result", remedy=remedy) from None
+
+    def _of_command(self, error: Rejected, name: str) -> Rejected:
+        """Return the rejection of the command `name` as its caller gets it."""
+        return self._in_own_class(explained(error, f"{self._definition.name}.{name}"))
 
     def _in_own_class(self, error: Rejected) -> Rejected:
         """Return the error as an instance of the class that the object lists for its code in `errors`.
