@@ -53,7 +53,7 @@ from raftcluster.config.uploads import upload_large
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import AsyncIteration, Followers, Iteration, twin
-from raftcluster.internal.arguments import check_deadline
+from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.cursors import FellBehind, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
@@ -322,6 +322,7 @@ class Config:
             limit: The number of changes to return. There may be more, because a revision is never cut in two.
             before: If it is given, only the changes of earlier revisions are returned.
         """
+        limit = to_count(limit, "limit")
         return history.list_changes(self._host, prefix, limit, before)
 
     alog = twin(log)
@@ -452,6 +453,7 @@ class Config:
     ) -> list[ConfigVersion]:
         """Return the latest `limit` versions of `key`, newest first. In the version of a removal, `deleted` is true."""
         check_key(key)
+        limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_history(tables, key, limit), consistency=consistency)
 
     ahistory = twin(history)

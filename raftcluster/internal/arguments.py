@@ -28,6 +28,7 @@ _UNITS: Final = {
 _NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]+)?"
 _AMOUNT: Final = rf"({_NUMBER}) *({'|'.join(_UNITS)})(?![a-z]) *"
 _NUMBERS: Final = (float, int)
+_LARGEST_COUNT: Final = 2**62
 _LONGEST_WAIT: Final = threading.TIMEOUT_MAX / 2
 
 
@@ -91,6 +92,16 @@ def to_seconds(given: str, name: str) -> float:
         raise invalid(name, given, "give a duration such as 90, 30s, 5m, 1h30m, 2d or 5w")
     seconds = round(math.fsum(float(number) * _UNITS[unit] for number, unit in re.findall(_AMOUNT, text)), 9)
     return int(seconds) if seconds.is_integer() and seconds < 2**53 else seconds
+
+
+def to_count(given: object, name: str) -> int:
+    """Return the parameter `name`, a limit or a position in a list of changes, as a number that a table can take.
+
+    A negative one counts as 0, and a huge one as the largest. Raises `Rejected` for anything but a number.
+    """
+    if not isinstance(given, _NUMBERS) or (isinstance(given, float) and math.isnan(given)):
+        raise invalid(name, given, "give a whole number")
+    return int(max(0, min(given, _LARGEST_COUNT)))
 
 
 def to_staleness(consistency: Any) -> float | None:

@@ -194,7 +194,7 @@ def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:
         and {*map(len, filter(None, ids))} <= {ID_BYTES}
         and (all(ids) or b"" not in ids)
     ):
-        remedy = "give as many ids as commands; of a UUID, give its attribute `bytes`"
+        remedy = "give as many ids as commands"
         raise Rejected(f"each command needs an id of {ID_BYTES} bytes, or None", subject="ids", remedy=remedy)
 
 

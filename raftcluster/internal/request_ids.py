@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from hashlib import blake2b
 from itertools import chain, count
 from typing import Final
+from uuid import UUID
 
 from raftcluster.errors import Rejected
 
@@ -22,7 +23,7 @@ _ids: Final[ContextVar[Iterator[bytes] | None]] = ContextVar("raftcluster.reques
 
 
 @contextmanager
-def once(ident: bytes) -> Iterator[None]:
+def once(ident: bytes | UUID) -> Iterator[None]:
     """Make a `with` block safe to repeat: each command in it is applied once, however often the block runs.
 
         request = os.urandom(16)
@@ -37,18 +38,19 @@ def once(ident: bytes) -> Iterator[None]:
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 
     Args:
-        ident: 16 bytes that name this piece of work for ever. Never use them for other work.
+        ident: A UUID or 16 bytes that name this piece of work for ever. Never use them for other work.
 
     Raises:
-        Rejected: `ident` is not 16 bytes.
+        Rejected: `ident` is neither a UUID nor 16 bytes.
     """
-    check_request_id(ident)
+    first = ident.bytes if isinstance(ident, UUID) else ident
+    check_request_id(first)
 
     def derive(number: int) -> bytes:
-        return blake2b(ident, digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
+        return blake2b(first, digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
 
     # Threads may share a context, and a generator would raise if two of them drew from it at once.
-    token = _ids.set(chain([ident], map(derive, count(2))))
+    token = _ids.set(chain([first], map(derive, count(2))))
     try:
         yield
     finally:
@@ -107,16 +109,19 @@ class RepeatedIds:
         return self._drawn[position]
 
 
+def from_uuid(given: bytes | UUID | None) -> bytes | None:
+    """Return the bytes of a request id that a caller has given as a UUID, and any other one as it is."""
+    return given.bytes if isinstance(given, UUID) else given
+
+
 def check_request_id(given: object) -> None:
     """Raise `Rejected` unless `given` is a request id. The remedy says how to make one of what was given."""
     if type(given) is bytes and len(given) == ID_BYTES:
         return
-    if isinstance(getattr(given, "bytes", None), bytes):
-        remedy = "give its attribute `bytes`, as in uuid4().bytes"
-    elif isinstance(given, str):
+    if isinstance(given, str):
         remedy = f"derive one from the text: hashlib.sha256(text.encode()).digest()[:{ID_BYTES}]"
     else:
-        remedy = f"make one with os.urandom({ID_BYTES}), and keep it for the retry"
+        remedy = f"make one with uuid4() or os.urandom({ID_BYTES}), and keep it for the retry"
     found = f"{len(given)} bytes" if type(given) is bytes else f"of type {type(given).__name__}"
     raise Rejected(f"a request id has {ID_BYTES} bytes, and this one is {found}", subject="request id", remedy=remedy)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal.aio import twin
-from raftcluster.internal.arguments import is_address, plain_name, to_names
+from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import exempt_from_once, outside_once
 from raftcluster.membership import audit_trail
@@ -186,6 +186,7 @@ class Members:
 
     def log(self, limit: int = 100) -> list_[MembershipChange]:
         """Return the newest `limit` changes of members and certificates from the audit trail, the newest first."""
+        limit = to_count(limit, "limit")
         return self._host.query(MACHINE, lambda rows, time: audit_trail.read_newest(rows, limit))
 
     alog = twin(log)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
+from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
 from raftcluster.config.api import Config
@@ -25,11 +26,12 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import limits
 from raftcluster.internal.aio import twin
 from raftcluster.internal.app_option import with_app_option
-from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.internal.arguments import check_not_async, invalid, to_count
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.host import PRODUCT, BatchCompletion, Completion, Consistency, Errors
 from raftcluster.internal.leaders import LeaderCallback, Leaders
+from raftcluster.internal.request_ids import from_uuid
 from raftcluster.internal.scoped_tables import run_scoped
 from raftcluster.leases.api import Leases
 from raftcluster.lifecycle import destruction
@@ -521,15 +523,15 @@ class CoreNode(Closing):
     # ---- Commands and reads of any state machine, as `Host` describes them
 
     def propose(
-        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """Have every node apply a command, and wait for its result.
 
         Args:
             machine: The name of the state machine.
             command: The command, as a plain value. It is copied, so the caller may change it afterwards.
-            id: A request id of 16 bytes. A retry with the same id gets the first result, and is not applied again. By
-                default the id comes from the surrounding `once`, or else the node makes a new one.
+            id: A request id, which is a UUID or 16 bytes. A retry with the same id gets the first result, and is not
+                applied again. By default the id comes from the surrounding `once`, or else the node makes a new one.
             deadline: The longest wait in seconds.
 
         Returns:
@@ -542,15 +544,15 @@ class CoreNode(Closing):
                 rejected, too.
         """
         accepted = self._accepted(machine, command)
-        result = self._runtime.propose(machine, accepted, id=id, deadline=deadline)
+        result = self._runtime.propose(machine, accepted, id=from_uuid(id), deadline=deadline)
         return plain_copy(result)
 
     async def apropose(
-        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """Do the same as `propose`, from asyncio."""
         accepted = self._accepted(machine, command)
-        result = await self._runtime.apropose(machine, accepted, id=id, deadline=deadline)
+        result = await self._runtime.apropose(machine, accepted, id=from_uuid(id), deadline=deadline)
         return plain_copy(result)
 
     def submit(
@@ -559,7 +561,7 @@ class CoreNode(Closing):
         command: Value,
         callback: Completion,
         *,
-        id: bytes | None = None,
+        id: bytes | UUID | None = None,
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
         """Send a command as `propose` does, but return at once and pass the outcome to a callback.
@@ -569,7 +571,7 @@ class CoreNode(Closing):
             command: The command, as a plain value. It is copied.
             callback: It is called once on the tick thread, with `(result, None)` or `(None, error)`, and must not
                 block. The errors are those of `propose`.
-            id: A request id of 16 bytes. By default the node makes a new one, also inside `once`.
+            id: A UUID or 16 bytes as the request id. By default the node makes a new one, also inside `once`.
             deadline: The longest wait for the outcome, in seconds.
 
         Raises:
@@ -580,7 +582,7 @@ class CoreNode(Closing):
         def on_result(value: Value, error: RaftclusterError | None) -> None:
             callback(plain_copy(value), error)
 
-        self._runtime.submit(machine, self._accepted(machine, command), on_result, id=id, deadline=deadline)
+        self._runtime.submit(machine, self._accepted(machine, command), on_result, id=from_uuid(id), deadline=deadline)
 
     def submit_many(
         self,
@@ -588,7 +590,7 @@ class CoreNode(Closing):
         commands: Sequence[Value],
         callback: BatchCompletion,
         *,
-        ids: Sequence[bytes | None] | None = None,
+        ids: Sequence[bytes | UUID | None] | None = None,
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
         """Send several commands as `submit` does, with one callback for all. Each succeeds or fails by itself.
@@ -611,7 +613,8 @@ class CoreNode(Closing):
             callback(list(map(plain_copy, values)), errors)
 
         accepted = [self._accepted(machine, command) for command in commands]
-        self._runtime.submit_many(machine, accepted, on_results, ids=ids, deadline=deadline)
+        plain_ids = None if ids is None else list(map(from_uuid, ids))
+        self._runtime.submit_many(machine, accepted, on_results, ids=plain_ids, deadline=deadline)
 
     def _accepted(self, machine: str, command: Value) -> Value:
         """Check a caller's command, and return a copy of it. Raises `Rejected`."""
@@ -836,7 +839,7 @@ class CoreNode(Closing):
         Raises:
             Unavailable: The node is closed, or does not answer in time.
         """
-        return read_audit(self, self._audit_trails, limit)
+        return read_audit(self, self._audit_trails, to_count(limit, "limit"))
 
     aaudit = twin(audit)
 

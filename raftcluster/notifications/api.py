@@ -10,6 +10,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Cursor, Followers, Iteration, twin
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.cursors import ConsumerCursor, FellBehind, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import milliseconds
@@ -119,7 +120,7 @@ class Notifications:
         """
         found: list[Notification] = []
         query = partial(self._host.query, NAME, consistency=consistency)
-        after = max(after, query(lambda tables, _: read_dropped(tables)))
+        after = max(to_count(after, "after"), query(lambda tables, _: read_dropped(tables)))
         while True:
             page = query(partial(read_page, after=after, limit=limits.SCAN_ROWS))
             if page is None or page.reached == after:  # dropped meanwhile, or the end

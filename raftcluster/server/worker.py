@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from uuid import UUID
 
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import VALUE
@@ -17,6 +18,7 @@ from raftcluster.internal.aio import Followers
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import Completion
 from raftcluster.internal.leaders import LeaderCallback
+from raftcluster.internal.request_ids import from_uuid
 from raftcluster.leases import machine as lease
 from raftcluster.leases.api import Leases
 from raftcluster.leases.remote import WorkerLeaseHost
@@ -74,7 +76,7 @@ class CoreWorker(NodeApi, Closing):
         return self.connection().wait_about(self.patience())
 
     def propose(
-        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """Have the cluster apply a command of one of the program's own state machines, as `Node.propose` does.
 
@@ -83,7 +85,7 @@ class CoreWorker(NodeApi, Closing):
         Args:
             machine: The name of the state machine.
             command: The command, made of plain values.
-            id: The request id. By default a new one is made.
+            id: The request id, which is a UUID or 16 bytes. By default a new one is made.
             deadline: The seconds to wait for the result.
 
         Returns:
@@ -94,13 +96,15 @@ class CoreWorker(NodeApi, Closing):
             Unavailable: The command was not carried out.
             OutcomeUnknown: The command may or may not have been carried out.
         """
-        return self.request("propose", {"machine": machine, "command": command, "deadline": deadline}, id)
+        return self.request("propose", {"machine": machine, "command": command, "deadline": deadline}, from_uuid(id))
 
     async def apropose(
-        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """Do as `propose` does, from asyncio."""
-        return await self.arequest("propose", {"machine": machine, "command": command, "deadline": deadline}, id)
+        return await self.arequest(
+            "propose", {"machine": machine, "command": command, "deadline": deadline}, from_uuid(id)
+        )
 
     def submit(
         self,
@@ -108,7 +112,7 @@ class CoreWorker(NodeApi, Closing):
         command: Value,
         callback: Completion,
         *,
-        id: bytes | None = None,
+        id: bytes | UUID | None = None,
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
         """Do as `propose` does, without waiting for the result.
@@ -124,7 +128,7 @@ class CoreWorker(NodeApi, Closing):
                 callback(None, self.error(connection, "propose", value))
 
         arguments = {"machine": machine, "command": command, "deadline": deadline}
-        connection.send(self.outgoing("propose", arguments, id), on_answer)
+        connection.send(self.outgoing("propose", arguments, from_uuid(id)), on_answer)
 
     def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
         """Call `callback` whenever the leader changes, as `Node.on_leader` does.

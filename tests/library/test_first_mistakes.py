@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -65,9 +64,7 @@ def test_a_forgotten_migration_is_named_and_the_quorum_is_blamed_only_when_it_is
         assert cluster[2].schemas()["rows"] == 1
 
 
-@pytest.mark.parametrize(
-    ("given", "remedy"), [(uuid.UUID(int=7), "uuid4().bytes"), ("order-7", "sha256"), (b"7", "os.urandom(16)")]
-)
+@pytest.mark.parametrize(("given", "remedy"), [(7, "uuid4()"), ("order-7", "sha256"), (b"7", "os.urandom(16)")])
 def test_a_wrong_request_id_is_told_how_to_make_one(single: Cluster, given: Any, remedy: str) -> None:
     with pytest.raises(Rejected) as caught, raftcluster.once(given):
         pass

@@ -20,6 +20,7 @@ from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, count_lines, pack, to_key, unpack
@@ -188,6 +189,7 @@ class SharedFiles:
             name: The file whose changes are wanted. By default they are those of all files.
             limit: The most changes to return.
         """
+        limit = to_count(limit, "limit")
         found = [_row(each) for prefix in self._prefixes(name) for each in self._config.log(prefix, limit=limit)]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 

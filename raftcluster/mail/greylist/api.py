@@ -31,7 +31,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import Answers, twin
-from raftcluster.internal.arguments import check_deadline, to_seconds
+from raftcluster.internal.arguments import check_deadline, to_count, to_seconds
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.feature_gate import OPEN, FeatureGate
 from raftcluster.internal.host import Consistency, Host, Outage
@@ -787,6 +787,7 @@ class Greylist:
         Returns:
             One dictionary for each change, with `revision`, `changes`, `author`, `reason`, `time_ms` and `node`.
         """
+        limit = to_count(limit, "limit")
         rows = self._host.query(NAME, lambda tables, _: read_settings_history(tables, limit))
         return [
             dict(zip(("revision", "changes", "author", "reason", "time_ms", "node"), row, strict=True)) for row in rows

@@ -15,6 +15,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.aio import twin
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import record_file
@@ -69,8 +70,9 @@ class Records:
             Rejected: `after`, `limit` or a pattern is invalid.
             Unavailable: The node cannot give this consistency in time.
         """
-        if not 0 < limit <= limits.SCAN_ROWS:
+        if not 0 < to_count(limit, "limit") <= limits.SCAN_ROWS:
             raise Rejected(f"a page has 1 to {limits.SCAN_ROWS} records, not {limit}", subject="limit")
+        limit = int(limit)
         selection = _Spellings(named) if any(named.values()) else None
         found: list[dict[str, Value]] = []
         while True:
@@ -234,6 +236,8 @@ class Records:
 
     def acts(self, *, after: int = 0, limit: int = limits.SCAN_ROWS) -> list[RecordsAct]:
         """Up to `limit` removals and imports after the number `after`, in order."""
+        after = to_count(after, "after")
+        limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_acts(tables, after, limit))
 
     aacts = twin(acts)

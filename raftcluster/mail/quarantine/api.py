@@ -20,6 +20,7 @@ from raftcluster.config import limits as config_limits
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import twin
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import by_code, milliseconds
@@ -275,7 +276,8 @@ class Quarantine:
         Returns:
             The page's `messages`, and in `next` the id after which the next page begins. That is empty at the end.
         """
-        start, limit = _ident(after) if after else b"", max(1, min(limit, QUARANTINE_PAGE))
+        start = _ident(after) if after else b""
+        limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
             return read_page(tables, now, start, limit, QUARANTINE_PAGE_BYTES)

@@ -19,6 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.aio import twin
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.lists import file_import, file_tables, machine
@@ -269,6 +270,8 @@ class GreylistLists:
             One named tuple for each change. It has the `revision`, `what` was done (`added` or `removed`), the `number`
             of entries and the first `entries`, and `author`, `node`, `reason` and `time`.
         """
+        after = to_count(after, "after")
+        limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: machine.read_changes(tables, after, limit))
 
     achanges = twin(changes)
@@ -291,8 +294,9 @@ class GreylistLists:
             Rejected: `limit` is out of range.
             Unavailable: The node cannot give this consistency in time.
         """
-        if not 0 < limit <= limits.SCAN_ROWS:
+        if not 0 < to_count(limit, "limit") <= limits.SCAN_ROWS:
             raise Rejected(f"a page has 1 to {limits.SCAN_ROWS} entries, not {limit}", subject="limit")
+        limit = int(limit)
 
         def read(tables: ReadTables, now: int) -> tuple[list[ListEntry], bytes, int]:
             return *machine.read_entries(tables, after.encode("utf-8", "replace"), limit), now
