@@ -114,6 +114,20 @@ def test_the_snippets_run_from_top_to_bottom(
         mailboxes = names["Mailboxes"](node)
         assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
         assert (mailboxes.total("anna"), mailboxes.total("ann")) == (7, 0)
+        assert len(names["Errors"](node)) == 0
+
+        orders = names["Orders"](node)
+        for order, customer in ((1, "anna"), (2, "ann"), (3, "anna"), (4, "anna"), (3, "ben")):
+            orders.put(order, customer)
+        orders.delete(4)
+        assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
+
+        journal = names["Journal"](node)
+        for line in "abc":
+            journal.append(line)
+        assert journal.pop() == "c"
+        journal.append("d")
+        assert list(journal.lines.values(start=1)) == ["b", "d"]
 
         cluster.stop(0)
         cluster.start(0, *names["machines"], *others)
