@@ -12,7 +12,8 @@ the value None in an upper layer.
 since the last scan become a run, and runs of similar length are merged. There are about log2 of the overlay's size of
 them. A scan costs one bisection per run, and a key costs about as many merge steps of 25 ns each. Tables that are never
 scanned pay nothing. Every row that is passed over costs 0.3 us. So where rows are removed from the front of an index,
-as by expiry, the table remembers one *gap*, which is a range without live rows.
+as by expiry, the table remembers one *gap*, which is a range without live rows. A backward scan does the same for rows
+that are removed from the end.
 
 The overlay runs on the tick thread. The checkpoint thread reads frozen dictionaries, which nothing modifies.
 """
@@ -20,11 +21,11 @@ The overlay runs on the tick thread. The checkpoint thread reads frozen dictiona
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from heapq import merge
 from itertools import accumulate, chain, groupby, islice
-from operator import attrgetter, itemgetter
+from operator import attrgetter, gt, itemgetter, lt
 from typing import Final
 
 from raftcluster.errors import Rejected
@@ -66,7 +67,7 @@ class SortedKeys:
         """The number of keys that the runs have. A dictionary keeps its order, so the others are its last ones."""
         self.runs: list[list[bytes]] = []
 
-    def between(self, start: bytes, stop: bytes | None) -> list[Iterator[bytes]]:
+    def between(self, start: bytes, stop: bytes | None, reverse: bool) -> list[Iterator[bytes]]:
         """The keys with start <= key < stop, one iterator per run that has any."""
         if fresh := len(self.changes) - self.known:
             run, self.known = sorted(islice(reversed(self.changes), fresh)), len(self.changes)
@@ -78,7 +79,8 @@ class SortedKeys:
             first = bisect_left(run, start)
             end = len(run) if stop is None else bisect_left(run, stop, first)
             if first < end:
-                found.append(map(run.__getitem__, range(first, end)))
+                positions = range(first, end)
+                found.append(map(run.__getitem__, reversed(positions) if reverse else positions))
         return found
 
 
@@ -112,16 +114,16 @@ class _Layers:
         value = self.active.get(key, ABSENT)
         return self.frozen.get(key, ABSENT) if value is ABSENT else value
 
-    def keys(self, start: bytes, stop: bytes | None) -> Iterator[bytes] | None:
+    def keys(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[bytes] | None:
         """The keys of both layers in order, without duplicates; None when there are none."""
         if self.active_keys is None:
             self.active_keys = SortedKeys(self.active)
         if self.frozen_keys is None and self.frozen:
             self.frozen_keys = SortedKeys(self.frozen)
-        found = self.active_keys.between(start, stop)
+        found = self.active_keys.between(start, stop, reverse)
         if self.frozen_keys is not None:
-            found += self.frozen_keys.between(start, stop)
-        return map(itemgetter(0), groupby(merge(*found))) if found else None
+            found += self.frozen_keys.between(start, stop, reverse)
+        return map(itemgetter(0), groupby(merge(*found, reverse=reverse))) if found else None
 
 
 class Overlay:
@@ -313,15 +315,35 @@ class Overlay:
                 layers.gap = (start if origin is None else origin, end)
         return rows
 
+    def scan_layers_back(self, layers: _Layers, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        """Return the last `limit` rows with start <= key < stop, the last one first."""
+        gap_end = None
+        if (gap := layers.gap) is not None and gap[0] < stop <= gap[1]:
+            stop, gap_end = gap
+        if limit <= 0 or start >= stop:
+            return []
+        keys = layers.keys(start, stop, reverse=True)
+        if keys is None:
+            return self._store.scan_back(layers.name, start, stop, limit)
+        rows, passed = self._merge(layers, keys, self._stored_back(layers.name, start, stop, limit), limit, gt)
+        if (passed >= GAP_ROWS or (passed and gap_end is not None)) and not layers.is_direct:
+            layers.gap = (rows[0][0] + b"\0" if rows else start, gap_end or stop)
+        return rows
+
     def _merge(
-        self, layers: _Layers, keys: Iterator[bytes], stored: Iterable[Row], limit: int
+        self,
+        layers: _Layers,
+        keys: Iterator[bytes],
+        stored: Iterable[Row],
+        limit: int,
+        precedes: Callable[[bytes, bytes], bool] = lt,
     ) -> tuple[list[Row], int]:
-        """The rows, and the number of removed ones before the first."""
+        """Return the rows, and the number of removed ones before the first. `precedes` is the order of both sources."""
         rows: list[Row] = []
         passed = 0
         key = next(keys, None)
         for row in chain(stored, (None,)):
-            while key is not None and (row is None or key < row[0]):
+            while key is not None and (row is None or precedes(key, row[0])):
                 value = layers.value(key)
                 if value is None or value is ABSENT:
                     passed += not rows
@@ -353,6 +375,16 @@ class Overlay:
             if len(rows) < page:
                 return
             start = rows[-1][0] + b"\0"
+            page = min(4 * page, limits.SCAN_ROWS)
+
+    def _stored_back(self, table: str, start: bytes, stop: bytes, page: int) -> Iterator[Row]:
+        """Do the same as `_stored`, from the end of the range."""
+        while True:
+            rows = self._store.scan_back(table, start, stop, page)
+            yield from rows
+            if len(rows) < page:
+                return
+            stop, _ = rows[-1]
             page = min(4 * page, limits.SCAN_ROWS)
 
 
@@ -394,6 +426,14 @@ class TableReader:
             _check_binary(table, stop)
         try:
             return self._overlay.scan_layers(self._tables.get(table) or self._unknown(table), start, stop, limit)
+        except HOST_FAULTS as fault:
+            note_fault(fault)
+            raise
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        """Return the last `limit` rows with start <= key < stop, the last one first. Replicated objects use this."""
+        try:
+            return self._overlay.scan_layers_back(self._tables.get(table) or self._unknown(table), start, stop, limit)
         except HOST_FAULTS as fault:
             note_fault(fault)
             raise

@@ -191,6 +191,9 @@ class TableStore(Protocol):
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000) -> list[Row]:
         """Rows with start <= key < stop in key order, at most `limit`, as of the last `refresh`."""
 
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        """Return the last `limit` rows with start <= key < stop, the last one first, as of the last `refresh`."""
+
     def refresh(self) -> None:
         """Make the newest durable unit visible to reads."""
 

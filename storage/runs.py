@@ -24,10 +24,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import count, islice
+from heapq import merge
+from itertools import count, groupby, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, cast
 
 from raftcluster import codec
+from raftcluster.internal import limits
 from raftcluster.storage.ports import Changes, Row
 from raftcluster.storage.rows import Change, RunIndex, merged_rows, sorted_rows
 
@@ -169,6 +172,28 @@ def rows_from(view: Transaction, database: Database, start: bytes, *, behind: bo
     if not cursor.set_range(start) or (behind and cursor.key() == start and not cursor.next()):
         return iter(())
     rows: Iterator[Row] = cursor.iternext()
+    return rows
+
+
+def table_rows_before(view: Transaction, table: Database, found: Sequence[Database], stop: bytes) -> Iterator[Row]:
+    """Yield the rows with key < stop, the last one first, of a table with the runs `found`, newest first."""
+    sources = [_rows_before(view, run, stop) for run in found]
+    sources.append((key, _KEPT + value) for key, value in _rows_before(view, table, stop))
+    # Equal keys keep the order of their sources, so the first version of each is the newest.
+    for key, versions in groupby(merge(*sources, key=itemgetter(0), reverse=True), key=itemgetter(0)):
+        _, newest = next(versions)
+        if newest != REMOVED:
+            yield key, newest[len(_KEPT) :]
+
+
+def _rows_before(view: Transaction, database: Database, stop: bytes) -> Iterator[Row]:
+    """Return the rows of a database with key < stop, the last one first."""
+    cursor = view.cursor(database)
+    if cursor.set_range(stop[: limits.KEY_BYTES]):  # LMDB refuses a longer key.
+        has_rows = cursor.key() < stop or cursor.prev()
+    else:
+        has_rows = cursor.last()
+    rows: Iterator[Row] = cursor.iterprev() if has_rows else iter(())
     return rows
 
 

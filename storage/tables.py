@@ -119,13 +119,22 @@ class _View:
             rows = takewhile(lambda row: row[0] < stop, rows)
         return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
 
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        if table not in self.handles:
+            return []
+        rows = runs.table_rows_before(self.transaction, self.handles[table], self._runs_of(table), stop)
+        return list(islice(takewhile(lambda row: row[0] >= start, rows), limit))
+
     def tables(self) -> list[str]:
         return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
 
     def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
         """The rows from `start` on, or behind it, in key order."""
-        found = [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
-        return runs.table_rows(self.transaction, self.handles[table], found, start, behind=behind)
+        return runs.table_rows(self.transaction, self.handles[table], self._runs_of(table), start, behind=behind)
+
+    def _runs_of(self, table: str) -> list[Database]:
+        """Return the runs of the table, the newest first."""
+        return [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
 
     def counts(self) -> Mapping[str, int]:
         """Table -> rows, without the tables that have runs."""
@@ -231,6 +240,13 @@ class LmdbTableStore:
         """3 us, and 0.4 us a row."""
         try:
             return self._view.scan(table, start, stop, limit)
+        except LmdbError as error:
+            raise self._env.refusal(error) from error
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        """Return the last `limit` rows with start <= key < stop, the last one first."""
+        try:
+            return self._view.scan_back(table, start, stop, limit)
         except LmdbError as error:
             raise self._env.refusal(error) from error
 

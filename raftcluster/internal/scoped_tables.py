@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.backward_scan import scan_back
 from raftcluster.machine import ReadTables
 
 T = TypeVar("T")
@@ -29,6 +30,9 @@ class _ScopedTables:
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
     ) -> list[tuple[bytes, bytes]]:
         return self._checked().scan(table, start, stop, limit)
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return scan_back(self._checked(), table, start, stop, limit)
 
     def _checked(self) -> ReadTables:
         if threading.get_ident() != self.thread:

@@ -78,6 +78,9 @@ class _Container(Replicated, Generic[K, V]):
     def __iter__(self) -> Iterator[K]:
         return iter(self.table)
 
+    def __reversed__(self) -> Iterator[K]:
+        return reversed(self.table)
+
     def __aiter__(self) -> AsyncIterator[K]:
         return self.table.akeys()
 
@@ -102,19 +105,25 @@ class Dict(_Container[K, V]):
         return self.table.get(key, default)
 
     @has_twin
-    def items(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[tuple[K, V]]:
+    def items(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
         """Iterate over the keys and values in the order of the keys. The arguments are those of `BoundTable.items`."""
-        return self.table.items(prefix, start=start, stop=stop)
+        return self.table.items(prefix, start=start, stop=stop, reverse=reverse)
 
     @has_twin
-    def keys(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[K]:
+    def keys(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[K]:
         """Iterate over the keys in their order. The arguments are those of `BoundTable.items`."""
-        return self.table.keys(prefix, start=start, stop=stop)
+        return self.table.keys(prefix, start=start, stop=stop, reverse=reverse)
 
     @has_twin
-    def values(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[V]:
+    def values(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[V]:
         """Iterate over the values in the order of their keys. The arguments are those of `BoundTable.items`."""
-        return self.table.values(prefix, start=start, stop=stop)
+        return self.table.values(prefix, start=start, stop=stop, reverse=reverse)
 
     @overload
     async def aget(self, key: K) -> V | None: ...
@@ -124,17 +133,23 @@ class Dict(_Container[K, V]):
         """Do the same as `get`, from asyncio."""
         return await self.table.aget(key, default)
 
-    def aitems(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> AsyncIterator[tuple[K, V]]:
+    def aitems(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> AsyncIterator[tuple[K, V]]:
         """Do the same as `items`, for `async for`."""
-        return self.table.aitems(prefix, start=start, stop=stop)
+        return self.table.aitems(prefix, start=start, stop=stop, reverse=reverse)
 
-    def akeys(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> AsyncIterator[K]:
+    def akeys(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> AsyncIterator[K]:
         """Do the same as `keys`, for `async for`."""
-        return self.table.akeys(prefix, start=start, stop=stop)
+        return self.table.akeys(prefix, start=start, stop=stop, reverse=reverse)
 
-    def avalues(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> AsyncIterator[V]:
+    def avalues(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> AsyncIterator[V]:
         """Do the same as `values`, for `async for`."""
-        return self.table.avalues(prefix, start=start, stop=stop)
+        return self.table.avalues(prefix, start=start, stop=stop, reverse=reverse)
 
     @checked_by(_check_ttl)
     @command

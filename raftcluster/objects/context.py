@@ -44,6 +44,9 @@ class Context(Protocol):
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Return up to `limit` rows with start <= key < stop, and the key at which the next page begins."""
 
+    def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
+        """Return up to `limit` rows from the end of that range, and the key before which the next page ends."""
+
     def count(self, prefix: bytes) -> int:
         """Return the number of rows in the table with this prefix."""
 

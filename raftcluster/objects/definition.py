@@ -12,6 +12,7 @@ These are the reads that a handle sends to its node:
     [name, {parameter: argument}]    call a method that has `@read`
     [".get", [key]]                  read one row
     [".page", [start, stop, limit]]  read a range of rows
+    [".back", [start, stop, limit]]  read a range of rows from its end
     [".count", [prefix]]             count the rows of a table
     [".time", []]                    read the cluster time
 
@@ -51,6 +52,7 @@ _RESERVED: Final = ("__init__", "name", "schema", "tables", "apply", "tick", "in
 _ROW_READS: Final[Mapping[str, Any]] = {
     ".get": ObjectRows.get,
     ".page": ObjectRows.page,
+    ".back": ObjectRows.page_back,
     ".count": ObjectRows.count,
     ".time": lambda rows: rows.time,
 }

@@ -100,6 +100,9 @@ class Handle:
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         return self._read([".page", [start, stop, limit]])  # type: ignore[no-any-return]
 
+    def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
+        return self._read([".back", [start, stop, limit]])  # type: ignore[no-any-return]
+
     def count(self, prefix: bytes) -> int:
         return int(self._read([".count", [prefix]]))
 

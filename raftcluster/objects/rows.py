@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.internal import limits
+from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.machine import Tables
@@ -54,7 +55,10 @@ KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
 """The most bytes of a prefix and a key together. The rest is needed for the due time in the table `expiry`."""
 
 Page = tuple[list[tuple[bytes, bytes]], bytes | None]
-"""Some rows with their keys, and the key at which the next page begins. That key is None after the last page."""
+"""Some rows with their keys, and the `start` of the next page, or its `stop` in a backward scan.
+
+That key is None after the last page.
+"""
 
 _NEVER: Final = bytes(NUMBER.size)
 _EXPIRY_IN_ROW: Final = slice(0, NUMBER.size)
@@ -108,7 +112,16 @@ class ObjectRows:
         may be empty although it is not the last.
         """
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
-        found = self.tables.scan(ROWS, start, stop, limit)
+        rows, last_key = self._to_page(self.tables.scan(ROWS, start, stop, limit), limit)
+        return rows, None if last_key is None else last_key + b"\0"
+
+    def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
+        """Do the same as `page` from the end of the range, so that the last row comes first."""
+        limit = min(limit, limits.OBJECT_PAGE_ROWS)
+        return self._to_page(scan_back(self.tables, ROWS, start, stop, limit), limit)
+
+    def _to_page(self, found: list[tuple[bytes, bytes]], limit: int) -> Page:
+        """Return the live rows of a scan that fit a page, and the last key that was looked at unless none follows."""
         rows = _cut_to_page(found)
         alive = []
         for key, row in rows:
@@ -118,7 +131,7 @@ class ObjectRows:
         if len(rows) == len(found) < limit:
             return alive, None
         last_key, _ = rows[-1]
-        return alive, last_key + b"\0"
+        return alive, last_key
 
     def count(self, prefix: bytes) -> int:
         """Return the number of a table's rows that have not expired. It reads only the rows that are due."""
@@ -274,6 +287,9 @@ class _UndoableTables:
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
     ) -> list[tuple[bytes, bytes]]:
         return self._tables.scan(table, start, stop, limit)
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return scan_back(self._tables, table, start, stop, limit)
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         self._replaced.append((table, key, self._tables.get(table, key)))

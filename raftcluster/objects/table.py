@@ -13,7 +13,7 @@ from raftcluster.objects.keys import decode_key
 from raftcluster.objects.rows import HEAD
 from raftcluster.objects.table_type import TableType, Upgrades
 from raftcluster.objects.twins import has_twin
-from raftcluster.objects.watch import AsyncWatch, Watch
+from raftcluster.objects.watch import AsyncWatch, Selection, Watch
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -25,6 +25,8 @@ _FIRST_PAGE_ROWS: Final = 4
 """The first page of an iteration is small, because many commands want only the first row."""
 _PAGE_GROWTH: Final = 8
 """Each further page has this many times more rows, up to `limits.OBJECT_PAGE_ROWS`."""
+_NO_BACKWARD_SCAN: Final = ".back in the node's program: there is no such read"
+"""With these words a node of release 0.2 refuses a backward scan."""
 
 
 class NoSuchKey(Rejected, KeyError):
@@ -121,7 +123,9 @@ class BoundTable(Generic[K, V]):
         return _expiry_of(self._context.get(self._type.to_key(key)))
 
     @has_twin
-    def items(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[tuple[K, V]]:
+    def items(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
         """Iterate over the keys and values in the order of the keys. Numbers come before texts.
 
         In a command or read, no other command comes between two rows. At a handle the rows are fetched page by page,
@@ -132,18 +136,27 @@ class BoundTable(Generic[K, V]):
                 tuple.
             start: Only keys from this one on are included.
             stop: Only keys before this one are included.
+            reverse: The same rows come in the opposite order, beginning with the last. So `start` is still the lower
+                bound. Rows are read only as far as the iteration goes.
+
+        Raises:
+            Rejected: A bound has the wrong type, or a worker asks a node of release 0.2 for `reverse`.
         """
-        return ((key, self._type.from_row(row)) for key, row in self._rows(prefix, start, stop))
+        return ((key, self._type.from_row(row)) for key, row in self._rows(prefix, start, stop, reverse))
 
     @has_twin
-    def keys(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[K]:
+    def keys(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[K]:
         """Iterate over the keys in their order. The arguments are those of `items`."""
-        return (key for key, _ in self._rows(prefix, start, stop))
+        return (key for key, _ in self._rows(prefix, start, stop, reverse))
 
     @has_twin
-    def values(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> Iterator[V]:
+    def values(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> Iterator[V]:
         """Iterate over the values in the order of their keys. The arguments are those of `items`."""
-        return (value for _, value in self.items(prefix, start=start, stop=stop))
+        return (value for _, value in self.items(prefix, start=start, stop=stop, reverse=reverse))
 
     def set(self, key: K, value: V, *, ttl: float | None = None, expires: float | None = None) -> None:
         """Store `value` under `key`. Without `ttl` and `expires` the row never expires, even if it did before.
@@ -176,19 +189,23 @@ class BoundTable(Generic[K, V]):
         return was_there
 
     @has_twin
-    def watch(self, since: int | None = None) -> Watch[K, V]:
+    def watch(self, since: int | None = None, *, prefix: Bound = None) -> Watch[K, V]:
         """Watch the table's changes, wherever in the cluster they are made.
 
         Args:
             since: The `number` of an earlier `Change`, after which to continue. With None the watch begins now.
+            prefix: Only changes of keys that begin with it are yielded, as in `items`. They keep their numbers among
+                all changes of the table, and the others count towards the limit of those that are kept.
 
         Returns:
             An iterator that yields each change once and in order.
 
         Raises:
-            Rejected: The call is in a command or read, or the table's changes have not reached the number `since`.
+            Rejected: The call is in a command or read, the prefix has the wrong type, or the table's changes have not
+                reached the number `since`.
         """
-        return Watch(self._type, self._context.follow(self._type.name, since))
+        selection = Selection(self._type, prefix)
+        return Watch(selection, self._context.follow(self._type.name, since))
 
     def __getitem__(self, key: K) -> V:
         row = self._context.get(self._type.to_key(key))
@@ -212,6 +229,9 @@ class BoundTable(Generic[K, V]):
     def __iter__(self) -> Iterator[K]:
         return self.keys()
 
+    def __reversed__(self) -> Iterator[K]:
+        return self.keys(reverse=True)
+
     @overload
     async def aget(self, key: K) -> V | None: ...
     @overload
@@ -234,49 +254,73 @@ class BoundTable(Generic[K, V]):
         return int(await self._context.aread([".count", [self._type.prefix]]))
 
     async def aitems(
-        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
         """Do the same as `items`, for `async for`."""
-        async for key, row in self._arows(prefix, start, stop):
+        async for key, row in self._arows(prefix, start, stop, reverse):
             yield key, self._type.from_row(row)
 
-    async def akeys(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> AsyncIterator[K]:
+    async def akeys(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> AsyncIterator[K]:
         """Do the same as `keys`, for `async for`."""
-        async for key, _ in self._arows(prefix, start, stop):
+        async for key, _ in self._arows(prefix, start, stop, reverse):
             yield key
 
-    async def avalues(self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None) -> AsyncIterator[V]:
+    async def avalues(
+        self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
+    ) -> AsyncIterator[V]:
         """Do the same as `values`, for `async for`."""
-        async for _, value in self.aitems(prefix, start=start, stop=stop):
+        async for _, value in self.aitems(prefix, start=start, stop=stop, reverse=reverse):
             yield value
 
-    def awatch(self, since: int | None = None) -> AsyncWatch[K, V]:
+    def awatch(self, since: int | None = None, *, prefix: Bound = None) -> AsyncWatch[K, V]:
         """Do the same as `watch`, for `async for`. The watch begins with `async with`, or else at its first step."""
-        return AsyncWatch(self._type, lambda: self._context.afollow(self._type.name, since))
+        return AsyncWatch(Selection(self._type, prefix), lambda: self._context.afollow(self._type.name, since))
 
-    def _rows(self, prefix: Bound, start: Bound, stop: Bound) -> Iterator[tuple[K, bytes]]:
+    def _rows(self, prefix: Bound, start: Bound, stop: Bound, reverse: bool) -> Iterator[tuple[K, bytes]]:
         """Yield the decoded key and the stored row of each row in the range, fetching them in growing pages."""
-        position: bytes | None
-        position, end = self._type.to_range(prefix, start, stop)
+        first, end = self._type.to_range(prefix, start, stop)
+        read_page = self._context.page_back if reverse else self._context.page
         limit = _FIRST_PAGE_ROWS
-        while position is not None and position < end:
-            rows, position = self._context.page(position, end, limit)
+        while first < end:
+            try:
+                rows, position = read_page(first, end, limit)
+            except Rejected as error:
+                raise self._explained(error) from None
             for key, row in rows:
                 yield decode_key(key[len(self._type.prefix) :]), row
+            if position is None:
+                return
+            first, end = (first, position) if reverse else (position, end)
             limit = min(_PAGE_GROWTH * limit, limits.OBJECT_PAGE_ROWS)
 
     async def _arow(self, key: K) -> bytes | None:
         """Return the stored row of `key`, or None if there is none."""
         return await self._context.aread([".get", [self._type.to_key(key)]])  # type: ignore[no-any-return]
 
-    async def _arows(self, prefix: Bound, start: Bound, stop: Bound) -> AsyncIterator[tuple[K, bytes]]:
+    async def _arows(self, prefix: Bound, start: Bound, stop: Bound, reverse: bool) -> AsyncIterator[tuple[K, bytes]]:
         """Do the same as `_rows`, for `async for`."""
-        position: bytes | None
-        position, end = self._type.to_range(prefix, start, stop)
-        while position is not None and position < end:
-            rows, position = await self._context.aread([".page", [position, end, limits.OBJECT_PAGE_ROWS]])
+        first, end = self._type.to_range(prefix, start, stop)
+        limit = _FIRST_PAGE_ROWS if reverse else limits.OBJECT_PAGE_ROWS
+        while first < end:
+            try:
+                rows, position = await self._context.aread([".back" if reverse else ".page", [first, end, limit]])
+            except Rejected as error:
+                raise self._explained(error) from None
             for key, row in rows:
                 yield decode_key(key[len(self._type.prefix) :]), row
+            if position is None:
+                return
+            first, end = (first, position) if reverse else (position, end)
+            limit = min(_PAGE_GROWTH * limit, limits.OBJECT_PAGE_ROWS)
+
+    def _explained(self, error: Rejected) -> Rejected:
+        """Return a clearer error if this one is the answer of release 0.2 to a backward scan, and else the same."""
+        if not error.message.endswith(_NO_BACKWARD_SCAN):
+            return error
+        text = f"the node cannot scan {self._type.name} backwards, because it runs release 0.2 of raftcluster"
+        return Rejected(text, subject=self._type.name, remedy="upgrade raftcluster for the node, and restart it")
 
     def _no_such_key(self, key: K) -> NoSuchKey:
         return NoSuchKey(f"{self._type.name} has no key {key!a:.100}", subject=self._type.name)

@@ -29,6 +29,27 @@ class Change(Generic[K, V]):
     """True if the row was deleted, or was removed after its expiry."""
 
 
+class Selection:
+    """The changes of a table that a watch yields: those whose keys begin with a prefix.
+
+    They are selected at the reader, and not in the node. So the stream of a worker always knows how far it has come,
+    and continues from there after a restart of the node, however long ago a key with the prefix has changed.
+    """
+
+    def __init__(self, table_type: TableType, prefix: object) -> None:
+        self._type = table_type
+        self._first, self._end = table_type.to_range(prefix, None, None)
+
+    def decode(self, item: Value) -> Change[Any, Any] | None:
+        """Return the change that a `ChangeCursor` has read, or None if its key does not have the prefix."""
+        stored_key = self._type.prefix + item["key"]
+        if not self._first <= stored_key < self._end:
+            return None
+        is_deleted = item["row"] is None
+        value = None if is_deleted else self._type.from_row(item["row"])
+        return Change(item["number"], decode_key(item["key"]), value, is_deleted)
+
+
 class Watch(Generic[K, V]):
     """An iterator that yields each `Change` of a table, and waits for the next one. `BoundTable.watch` returns it.
 
@@ -39,15 +60,17 @@ class Watch(Generic[K, V]):
     gets `FellBehind`.
     """
 
-    def __init__(self, kind: TableType, items: Iteration[Value]) -> None:
-        self._type = kind
+    def __init__(self, selection: Selection, items: Iteration[Value]) -> None:
+        self._selection = selection
         self._items = items
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Change[K, V]:
-        return _decode_change(self._type, next(self._items))
+        while True:
+            if change := self._selection.decode(next(self._items)):
+                return change
 
     def __enter__(self) -> Self:
         return self
@@ -66,8 +89,8 @@ class AsyncWatch(Generic[K, V]):
     It begins to watch when its `async with` block is entered, or else at the first step of the iteration.
     """
 
-    def __init__(self, kind: TableType, begin: Callable[[], Awaitable[AsyncIteration[Value]]]) -> None:
-        self._type = kind
+    def __init__(self, selection: Selection, begin: Callable[[], Awaitable[AsyncIteration[Value]]]) -> None:
+        self._selection = selection
         self._begin = begin
         self._items: AsyncIteration[Value] | None = None
         self._is_closed = False
@@ -77,7 +100,9 @@ class AsyncWatch(Generic[K, V]):
 
     async def __anext__(self) -> Change[K, V]:
         items = await self._begin_once()
-        return _decode_change(self._type, await anext(items))
+        while True:
+            if change := self._selection.decode(await anext(items)):
+                return change
 
     async def __aenter__(self) -> Self:
         await self._begin_once()
@@ -99,10 +124,3 @@ class AsyncWatch(Generic[K, V]):
             if self._is_closed:
                 self._items.close()
         return self._items
-
-
-def _decode_change(table_type: TableType, item: Value) -> Change[Any, Any]:
-    key = decode_key(item["key"])
-    is_deleted = item["row"] is None
-    value = None if is_deleted else table_type.from_row(item["row"])
-    return Change(item["number"], key, value, is_deleted)

@@ -6,6 +6,7 @@ import asyncio
 import os
 import queue
 import threading
+from itertools import islice
 
 import pytest
 
@@ -13,6 +14,8 @@ import raftcluster
 from raftcluster import Node, Rejected, Worker, once
 from raftcluster.objects import Change, NoSuchKey, Replicated, Table, command, read
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
+from raftcluster.objects.rows import ROWS
+from raftcluster.storage.overlay import TableReader
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 
@@ -37,6 +40,21 @@ class Stock(Replicated, name="stock"):
     def fill(self, shelf: str, places: int) -> None:
         for place in range(places):
             self.shelves[shelf, place] = place
+
+    @command
+    def replace_last(self, shelf: str, removed: int, place: int) -> list[int]:
+        for key in list(islice(self.shelves.keys((shelf,), reverse=True), removed)):
+            del self.shelves[key]
+        self.shelves[shelf, place] = place
+        return self.last(shelf, 3)
+
+    @command
+    def replace_last_nested(self, shelf: str, removed: int, place: int) -> list[int]:
+        return self.replace_last(shelf, removed, place)
+
+    @read
+    def last(self, shelf: str, places: int) -> list[int]:
+        return list(islice(self.shelves.values((shelf,), reverse=True), places))
 
     @read
     def count(self, item: str) -> int:
@@ -213,3 +231,52 @@ def test_a_restored_backup_has_the_rows_and_takes_new_commands(cluster, item, tm
         assert restored.counts.expires(item) == stock(cluster[0]).counts.expires(item)
         assert restored.drop(item)
         assert next(restored.counts.watch(since=last)) == Change(last + 1, item, None, True)
+
+
+def test_a_backward_scan_reads_only_the_end_of_its_range(host, item, monkeypatch):
+    handle = stock(host)
+    handle.fill(item, 300)
+    scanned_forwards = []
+    scanned_backwards = []
+    scan = TableReader.scan
+    scan_back = TableReader.scan_back
+
+    def noting_scan(tables, table, *arguments, **named):
+        scanned_forwards.append(table)
+        return scan(tables, table, *arguments, **named)
+
+    def noting_scan_back(*arguments):
+        rows = scan_back(*arguments)
+        scanned_backwards.append(len(rows))
+        return rows
+
+    monkeypatch.setattr(TableReader, "scan", noting_scan)
+    monkeypatch.setattr(TableReader, "scan_back", noting_scan_back)
+    assert handle.last(item, 2) == [299, 298]
+    assert next(handle.shelves.keys((item,), stop=(item, 100), reverse=True)) == (item, 99)
+    assert asyncio.run(first_of(handle.shelves.avalues((item,), reverse=True))) == 299
+    assert handle.replace_last(item, 3, 400) == [400, 296, 295]
+    assert handle.replace_last_nested(item, 3, 298) == [298, 294, 293]
+    assert ROWS not in scanned_forwards
+    assert max(scanned_backwards) == 4
+    assert list(handle.shelves.values((item,), reverse=True)) == [298, *range(294, -1, -1)]
+
+
+async def first_of(items):
+    return await anext(items)
+
+
+def test_a_watch_of_a_prefix_passes_over_other_keys(cluster, host, item):
+    def write():
+        stock(cluster[0]).fill(f"{item} next", 150)
+        stock(cluster[0]).fill(item, 2)
+
+    async def watch_from_asyncio():
+        async with stock(host).shelves.awatch(prefix=(item,)) as changes:
+            await asyncio.to_thread(write)
+            return [(await anext(changes)).key, (await anext(changes)).key]
+
+    with stock(host).shelves.watch(prefix=(item,)) as changes:
+        write()
+        assert [each.key for each in islice(changes, 2)] == [(item, 0), (item, 1)]
+    assert asyncio.run(watch_from_asyncio()) == [(item, 0), (item, 1)]

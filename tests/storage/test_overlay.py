@@ -57,6 +57,7 @@ class OverlayAgainstModel(RuleBasedStateMachine):
         inside = dict(self.model)
         self.write(inside, writes)
         assert self.view.scan("t", start) == rows_of(inside, start, None, 1000)
+        assert self.view.scan_back("t", start, b"z", 1000) == rows_of(inside, start, None, 1000)[::-1]
         self.overlay.rollback()
 
     @rule(start=KEYS, stop=st.none() | KEYS, limit=st.integers(1, 20), limit_bytes=st.integers(1, 80))
@@ -74,6 +75,19 @@ class OverlayAgainstModel(RuleBasedStateMachine):
             self.active.add(key)
             del self.model[key]
         self.overlay.commit()
+
+    @rule(count=st.integers(1, 40))
+    def remove_from_the_end(self, count: int) -> None:
+        self.overlay.begin()
+        for key, _ in self.view.scan_back("t", b"", b"z", count):
+            self.view.delete("t", key)
+            self.active.add(key)
+            del self.model[key]
+        self.overlay.commit()
+
+    @rule(start=KEYS | st.just(b""), stop=KEYS | st.just(b"z"), limit=st.integers(0, 50))
+    def scan_back(self, start: bytes, stop: bytes, limit: int) -> None:
+        assert self.view.scan_back("t", start, stop, limit) == rows_of(self.model, start, stop, 1000)[::-1][:limit]
 
     @precondition(lambda self: not self.overlay.frozen)
     @rule()
@@ -286,3 +300,24 @@ def test_what_was_removed_is_forgotten_with_an_install() -> None:
     store.install(1, b"", [("m.t", rows)], lambda result: None)
     overlay.replace()
     assert view.scan("t") == rows and overlay.keys == 0
+
+
+def test_rows_removed_from_the_end_are_passed_over_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, overlay, view = fresh()
+    for number in range(100):
+        view.put("t", b"%02d" % number, b"")
+    overlay.commit()
+    store.checkpoint(overlay.freeze(1, b""), lambda result: None)
+    overlay.release()
+    for number in range(50, 100):
+        view.delete("t", b"%02d" % number)
+    assert view.scan_back("t", b"", b"z", 1) == [(b"49", b"")]
+    stops = []
+    scan_back = store.scan_back
+    monkeypatch.setattr(store, "scan_back", lambda *given: stops.append(given[2]) or scan_back(*given))
+    view.delete("t", b"49")
+    assert view.scan_back("t", b"", b"z", 1) == [(b"48", b"")]
+    assert max(stops) < b"50"
+    assert view.scan("t", b"48") == [(b"48", b"")]
+    view.put("t", b"70", b"")
+    assert view.scan_back("t", b"", b"z", 2) == [(b"70", b""), (b"48", b"")]

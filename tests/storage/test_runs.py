@@ -111,6 +111,8 @@ class Written:
         assert store.scan("a.one", limit=4_000) == wanted[:4_000], "a row at a time"
         assert store.scan("a.one", start, stop, 20) == [row for row in wanted if start <= row[0] < stop][:20]
         assert store.scan("a.one", start + b"\0", None, 7) == [row for row in wanted if row[0] > start][:7]
+        assert store.scan_back("a.one", b"", b"\xff" * 600, 500) == wanted[::-1][:500]
+        assert store.scan_back("a.one", start, stop, 20) == [row for row in wanted if start <= row[0] < stop][::-1][:20]
         snapshot = store.snapshot()
         assert snapshot is not None
         with closing(snapshot.chunks) as chunks:

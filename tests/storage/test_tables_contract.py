@@ -100,6 +100,21 @@ def test_reads_see_a_unit_from_the_refresh_on(store: TableStore) -> None:
     assert store.get("a.one", b"k") is None and store.get("a.one", b"l") == b"" and store.get("b.one", b"k") == b"w"
 
 
+def test_a_backward_scan_has_the_rows_of_its_range_from_the_last(store: TableStore) -> None:
+    assert store.scan_back("a.one", b"", b"z", 5) == []
+    longest = b"d" * 511
+    keys = [b"b", b"c", longest, b"f"]
+    answers = Answers(store)
+    answers.checkpoint(1, {"a.one": dict.fromkeys(keys, b"-")})
+    answers.all()
+    store.refresh()
+    bounds = [b"", b"a", *keys, longest + b"\0", b"e", b"z"]
+    for start in bounds:
+        for stop in bounds:
+            expected = [(key, b"-") for key in reversed(keys) if start <= key < stop]
+            assert store.scan_back("a.one", start, stop, 3) == expected[:3]
+
+
 def test_the_index_never_decreases_and_a_refused_unit_changes_nothing(bench: Bench) -> None:
     store = bench.open_tables()
     answers = Answers(store)

@@ -19,6 +19,7 @@ Thread: none of its own; all calls from one thread.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -290,6 +291,10 @@ class MemoryTables(_Health):
         """As of the last `refresh`."""
         view = self._view.get(table)
         return [] if view is None else view.scan(start, stop, limit)
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
+        """Return the last rows of the range, the last one first, as of the last `refresh`."""
+        return self.scan(table, start, stop, sys.maxsize)[::-1][:limit]
 
     def refresh(self) -> None:
         """Let reads see the newest durable unit."""
