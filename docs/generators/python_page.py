@@ -30,8 +30,8 @@ GROUPS = {
         Migration
     """,
     "Ready-made objects": """
-        objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.QueueFull objects.RateLimit
-        objects.RateExceeded objects.named
+        objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.DeadLetter objects.QueueFull
+        objects.RateLimit objects.RateExceeded objects.named
     """,
     "Tests": "testing.Cluster testing.ReplicasDiffer testing.NotReplayed",
     "Nodes and workers": (

@@ -28,7 +28,7 @@ from raftcluster.internal.cursors import FellBehind
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.methods import BoundMethod, command, read
 from raftcluster.objects.naming import named
-from raftcluster.objects.queue import Delivery, Queue, QueueFull
+from raftcluster.objects.queue import DeadLetter, Delivery, Queue, QueueFull
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.rate_limit import RateExceeded, RateLimit
 from raftcluster.objects.replicated import Replicated
@@ -41,6 +41,7 @@ __all__ = [
     "BoundTable",
     "Change",
     "Counter",
+    "DeadLetter",
     "Delivery",
     "Dict",
     "FellBehind",

@@ -1,17 +1,32 @@
-"""A ready-made queue of work. Its commands are replicated, so a released one never changes."""
+"""A ready-made queue of work. Its commands are replicated, so a released one never changes.
+
+Each item has a row in `_items` and in `_states`, and is listed in exactly one of three tables:
+
+    _ready      it can be taken now
+    _taken      it is ready from a certain time on, because it is taken or delayed
+    __deaths    it is a dead letter from a certain time on, because its last attempt has begun
+
+So time alone ends a delay, or makes a dead letter of an item whose taker has died. No command is needed for that.
+
+A subclass that was written for release 0.2 may have any name that `Queue` lacked then. Therefore the later private
+names begin with two underscores, and no method calls a later public one.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from raftcluster.errors import Rejected
-from raftcluster.internal.completions import Submit, complete
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal.arguments import invalid
+from raftcluster.internal.completions import complete
 from raftcluster.internal.lines import POLL_SECONDS, Outlook
+from raftcluster.objects.definition import NOT_ENABLED
 from raftcluster.objects.handle import Handle
 from raftcluster.objects.methods import command, read
 from raftcluster.objects.replicated import Replicated
@@ -24,10 +39,18 @@ _ITEM_BYTES: Final = 15_000
 """An item is so small that its `Delivery` fits in the result of a command."""
 _RETURNED_ITEMS: Final = 100
 """One `take` makes at most this many overdue items ready again, because all other calls wait while it runs."""
+_CLEARED_ITEMS: Final = 200
+"""One command of `clear` removes at most this many items, for the same reason."""
+_REASON_CHARACTERS: Final = 1_000
+"""The reason of a failure is cut to this length."""
+_PAGE_LETTERS: Final = 50
+"""One read returns at most this many dead letters, so that they fit a worker's frame."""
+_TIMED_OUT: Final = "not acknowledged in time"
+"""This is the reason of a dead letter whose last attempt has ended without a call of `fail`."""
 
 
 class QueueFull(Rejected):
-    """`Queue.put` has added nothing, because the queue has as many items as `bound` allows."""
+    """`Queue.put` or `Queue.schedule` has added nothing, because the queue has as many items as `bound` allows."""
 
     code = "queue-full"
 
@@ -39,9 +62,25 @@ class Delivery(Generic[V]):
     item: V
     """The item as it was put."""
     id: int
-    """The item's id, for `acknowledge` and `postpone`."""
+    """The item's id, for `acknowledge`, `postpone` and `fail`."""
     attempt: int
     """How often the item has been taken, including this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetter(Generic[V]):
+    """An item of a `Queue` that has used up its attempts."""
+
+    item: V
+    """The item as it was put."""
+    id: int
+    """The item's id, for `retry` and `discard`."""
+    attempts: int
+    """How often the item has been taken."""
+    reason: str
+    """The reason that `fail` got in the last attempt, or else "not acknowledged in time"."""
+    time: float
+    """The cluster time at which the last attempt ended, in seconds since the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +91,25 @@ class _State:
     attempts: int = 0
     """How often the item has been taken."""
     returns: float | None = None
-    """The cluster time at which a taken item is ready again. It is None for an item that is ready."""
+    """The cluster time at which the item's attempt or delay ends. It is None for an item that is listed as ready."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Limit:
+    """How often an item may be taken. The names of the fields are stored, so they must stay."""
+
+    max_attempts: int
+    """The item gets this many attempts at first, and again from each `retry`."""
+    last_attempt: int
+    """The item is a dead letter when the attempt with this number has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Failure:
+    """An attempt that is over, so that its taker can change nothing more. The names of the fields must stay."""
+
+    attempt: int
+    reason: str
 
 
 class Queue(Replicated, Generic[V]):
@@ -61,7 +118,11 @@ class Queue(Replicated, Generic[V]):
         class Jobs(Queue[Job], name="jobs"): ...
 
     A taken item comes back unless it is acknowledged in time, so it is not lost if its taker dies. Items with the
-    lowest priority number come first, and among these the oldest. `len` counts the ready and the taken items.
+    lowest priority number come first, and among these the oldest. An item that has used up the attempts which
+    `schedule` gave it is kept as a dead letter. `len` counts the ready, delayed and taken items, but no dead letters.
+
+    `schedule`, `fail`, `retry`, `discard` and `clear` raise `Rejected` with the code `not-enabled` while a member of
+    the cluster runs release 0.2.
     """
 
     errors = (QueueFull,)
@@ -72,18 +133,25 @@ class Queue(Replicated, Generic[V]):
     _ready: Table[tuple[int, int], None] = Table()
     """The priority and the id of each ready item, so that the first key is the next item to take."""
     _taken: Table[tuple[float, int], None] = Table()
-    """The time of return and the id of each taken item, so that the overdue ones come first."""
+    """The time of return and the id of each taken or delayed item, so that the overdue ones come first."""
     _numbers = Table(int, key=str)
     """Its only row, "last", is the id of the newest item."""
+    __deaths: Table[tuple[float, int], None] = Table()
+    """The end of the last attempt and the id of each item that has begun it, so that the dead letters come first."""
+    __limits = Table(_Limit, key=int)
+    """The limits of those items that have one, by their ids."""
+    __failures = Table(_Failure, key=int)
+    """The latest failure of those items that have had one, by their ids."""
 
     @command
     def put(self, item: V, priority: int = 0, bound: int | None = None) -> int:
-        """Add an item to the queue.
+        """Add an item that is ready at once, and comes back until it is acknowledged. `schedule` has more choices.
 
         Args:
             item: The item, which may have up to 15,000 bytes when it is packed.
             priority: Items with a lower number are taken first.
-            bound: The most items that the queue may have, counting the taken ones. None sets no limit.
+            bound: The item is refused if `len` of the queue is this or more. None sets no limit. 0 refuses every item,
+                unlike `maxsize=0` of Python's `queue.Queue`.
 
         Returns:
             The item's id.
@@ -92,12 +160,41 @@ class Queue(Replicated, Generic[V]):
             QueueFull: The queue has `bound` items or more.
             Rejected: The item is too large.
         """
-        if bound is not None and len(self._items) >= bound:
-            raise QueueFull(f"{self.name} has {len(self._items)} items", subject=self.name, remedy="try again later")
-        number = self._numbers.get("last", 0) + 1
-        self._numbers["last"] = number
-        self._items[number] = item
-        self._place(number, _State(priority))
+        return self.__add(item, _State(priority), bound)
+
+    @command
+    def schedule(
+        self,
+        item: V,
+        *,
+        delay: float = 0.0,
+        max_attempts: int | None = None,
+        priority: int = 0,
+        bound: int | None = None,
+    ) -> int:
+        """Add an item as `put` does, with a delay or a limit of attempts.
+
+        Args:
+            item: The item, which may have up to 15,000 bytes when it is packed.
+            delay: The item is ready after this many seconds.
+            max_attempts: The item becomes a dead letter when it was taken this many times and not acknowledged, whether
+                its takers have called `fail` or have died. None sets no limit.
+            priority: Among the ready items, those with a lower number are taken first.
+            bound: The item is refused if `len` of the queue is this or more. None sets no limit; 0 refuses every item.
+
+        Returns:
+            The item's id.
+
+        Raises:
+            QueueFull: The queue has `bound` items or more.
+            Rejected: The item is too large, `delay` is negative or infinite, or `max_attempts` is below 1.
+        """
+        _check_delay(delay)
+        if max_attempts is not None and max_attempts < 1:
+            raise invalid("max_attempts", max_attempts, "give 1 or more, or None for no limit")
+        number = self.__add(item, _State(priority, returns=self.now + delay if delay else None), bound)
+        if max_attempts is not None:
+            self.__limits[number] = _Limit(max_attempts, last_attempt=max_attempts)
         return number
 
     @command
@@ -149,7 +246,7 @@ class Queue(Replicated, Generic[V]):
 
         seconds = _to_seconds(wait)
         if isinstance(self._context, Handle):
-            return self._context.lines().wait("get", seconds, self._look, attempt)
+            return self._context.lines().wait("get", seconds, self.__look, attempt)
         delivery = attempt(False)
         # Version 0.2 may apply the same command. So only the wait that never ended there is refused.
         if delivery is None and seconds == math.inf:
@@ -158,30 +255,31 @@ class Queue(Replicated, Generic[V]):
         return delivery
 
     async def aget(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
-        """Do the same as `get`, from asyncio. If the call is cancelled, an item that it has taken is given back."""
+        """Do the same as `get`, from asyncio.
 
-        def give_back(delivery: Delivery[V]) -> Submit:
-            return partial(self.postpone.submit, id=delivery.id, attempt=delivery.attempt, lifetime=0.0)
+        If the call is cancelled, an item that it has taken is given back, and that does not count for `max_attempts`.
+        """
 
         async def attempt(is_repeated: bool) -> Delivery[V] | None:
             if not (is_repeated or await self.is_ready.acall()):
                 return None
-            delivery: Delivery[V] | None = await complete(lambda done: self.take.submit(done, lifetime), give_back)
+            delivery: Delivery[V] | None = await complete(
+                lambda done: self.take.submit(done, lifetime), lambda taken: partial(self.__submit_give_back, taken)
+            )
             return delivery
 
         if not isinstance(self._context, Handle):
             return await attempt(False)  # This raises, because a command or read cannot await.
-        return await self._context.lines().await_("get", _to_seconds(wait), self._alook, attempt)
+        return await self._context.lines().await_("get", _to_seconds(wait), self.__alook, attempt)
 
     @command
     def acknowledge(self, id: int) -> bool:
-        """Remove the item with this id, because its work is done.
+        """Remove the item with this id, because its work is done. That also holds if it is a dead letter by now.
 
         Returns:
             True if the item was removed, and False if it was gone already.
         """
-        self._place(id, None)
-        return self._items.delete(id)
+        return self.__remove(id)
 
     @command
     def postpone(self, id: int, attempt: int, lifetime: float) -> bool:
@@ -193,16 +291,108 @@ class Queue(Replicated, Generic[V]):
             lifetime: The item comes back this many seconds from now. 0 gives it back at once.
 
         Returns:
-            True if the time was changed, and False if the item is gone or has been taken again.
+            True if the time was changed, and False if the item is gone, is a dead letter, has been taken again, or has
+            failed in this attempt.
 
         Raises:
             Rejected: `lifetime` is negative.
         """
-        state = self._states.get(id)
-        if state is None or state.attempts != attempt:
+        state = self.__state_in_attempt(id, attempt)
+        if state is None:
             return False
         self._place(id, replace(state, returns=self._after(lifetime)))
         return True
+
+    @command
+    def fail(self, id: int, attempt: int, reason: str = "", *, delay: float = 0.0) -> bool:
+        """Give back a taken item whose work has failed. After its last attempt it is a dead letter at once.
+
+        Args:
+            id: The `id` of the delivery.
+            attempt: The `attempt` of the delivery.
+            reason: What went wrong. A dead letter shows the first 1,000 characters.
+            delay: The item is ready again after this many seconds, and then has its former place among the ready ones.
+
+        Returns:
+            True if the failure was noted, and False if the item is gone, is a dead letter, has been taken again, or has
+            failed in this attempt already.
+
+        Raises:
+            Rejected: `delay` is negative or infinite.
+        """
+        _check_delay(delay)
+        state = self.__state_in_attempt(id, attempt)
+        if state is None or state.attempts == 0:
+            return False
+        self.__failures[id] = _Failure(attempt, reason[:_REASON_CHARACTERS])
+        returns = self.now if self.__is_last_attempt(id, state) else self.now + delay
+        self._place(id, replace(state, returns=returns))
+        return True
+
+    @has_twin
+    def dead_letters(self) -> Iterator[DeadLetter[V]]:
+        """Iterate over the dead letters, from the oldest to the newest. The loop may `retry` or `discard` them.
+
+        They are fetched page by page. Items that die after the loop has begun are left out.
+        """
+        until = self.now
+        after = (0.0, 0)
+        while page := self.__dead_page(after, until):
+            yield from page
+            after = (page[-1].time, page[-1].id)
+
+    async def adead_letters(self) -> AsyncIterator[DeadLetter[V]]:
+        """Do the same as `dead_letters`, for `async for`."""
+        until = await self._context.aread([".time", []]) / 1000
+        after = (0.0, 0)
+        while page := await self.__dead_page.acall(after, until):
+            for letter in page:
+                yield letter
+            after = (page[-1].time, page[-1].id)
+
+    @command
+    def retry(self, id: int) -> bool:
+        """Make a dead letter ready again, with as many attempts as it had at first. No `bound` applies.
+
+        The item keeps its id and its priority, and the `attempt` of its deliveries counts on.
+
+        Returns:
+            True if the item is ready now, and False if no dead letter has this id.
+        """
+        if not self.__is_dead(id):
+            return False
+        state = self._states[id]
+        limit = self.__limits[id]
+        self.__limits[id] = replace(limit, last_attempt=state.attempts + limit.max_attempts)
+        self.__failures[id] = _Failure(state.attempts, self.__reason(id, state))
+        self._place(id, replace(state, returns=None))
+        return True
+
+    @command
+    def discard(self, id: int) -> bool:
+        """Remove a dead letter.
+
+        Returns:
+            True if it was removed, and False if no dead letter has this id.
+        """
+        return self.__is_dead(id) and self.__remove(id)
+
+    @has_twin
+    def clear(self) -> None:
+        """Remove all items: the ready, delayed and taken ones, and the dead letters. No id is used again.
+
+        One command removes up to 200 items. A longer queue needs several, and other commands may be applied between
+        them. Items that are put meanwhile stay.
+        """
+        last = self.__clear_some(None)
+        while last is not None:
+            last = self.__clear_some(last)
+
+    async def aclear(self) -> None:
+        """Do the same as `clear`, from asyncio."""
+        last = await self.__clear_some.acall(None)
+        while last is not None:
+            last = await self.__clear_some.acall(last)
 
     @read
     def is_ready(self) -> bool:
@@ -210,7 +400,33 @@ class Queue(Replicated, Generic[V]):
         return len(self._ready) > 0 or any(self._overdue())
 
     @read
-    def _outlook(self) -> tuple[int, float]:
+    def count_ready(self) -> int:
+        """Return the number of items that can be taken now.
+
+        Items whose delay or lifetime has ended are counted one by one, until `take` has come across them.
+        """
+        return len(self._ready) + sum(1 for _ in self._overdue())
+
+    @read
+    def count_dead(self) -> int:
+        """Return the number of dead letters."""
+        return self.__count_dead()
+
+    async def alen(self) -> int:
+        """Return the number of ready, delayed and taken items, from asyncio."""
+        with _UnlessNodeLacksRead():
+            return await self.__count_alive.acall()
+        return await self._items.alen()
+
+    def __len__(self) -> int:
+        with _UnlessNodeLacksRead():
+            return self.__count_alive()
+        return len(self._items)
+
+    # ---- waiting
+
+    @read
+    def __outlook(self) -> tuple[int, float]:
         """Return the fields of an `Outlook`: about how many items are ready, or else when the first one comes back."""
         if ready := len(self._ready) or len(list(islice(self._overdue(), _RETURNED_ITEMS))):
             return ready, 0.0
@@ -218,36 +434,124 @@ class Queue(Replicated, Generic[V]):
             return 0, returns - self.now
         return 0, math.inf
 
-    def _look(self) -> Outlook:
+    def __look(self) -> Outlook:
         """Read whether a waiter should try to take an item.
 
-        It polls `is_ready` if a subclass has its own, which may depend on the time, and at a node of release 0.2, which
-        rejects `_outlook`.
+        It polls `is_ready` if a subclass has its own, which may depend on the time, and at a node of release 0.2.
         """
         if type(self).is_ready is Queue.is_ready:
-            try:
-                return Outlook(*self._outlook())
-            except Rejected as error:
-                if error.code != Rejected.code:
-                    raise
+            with _UnlessNodeLacksRead():
+                return Outlook(*self.__outlook())
         return Outlook(int(self.is_ready()), POLL_SECONDS)
 
-    async def _alook(self) -> Outlook:
-        """Do the same as `_look`, from asyncio."""
+    async def __alook(self) -> Outlook:
+        """Do the same as `__look`, from asyncio."""
         if type(self).is_ready is Queue.is_ready:
-            try:
-                return Outlook(*await self._outlook.acall())
-            except Rejected as error:
-                if error.code != Rejected.code:
-                    raise
+            with _UnlessNodeLacksRead():
+                return Outlook(*await self.__outlook.acall())
         return Outlook(int(await self.is_ready.acall()), POLL_SECONDS)
 
-    async def alen(self) -> int:
-        """Return the number of ready and taken items, from asyncio."""
-        return await self._items.alen()
+    def __submit_give_back(self, delivery: Delivery[V], done: Callable[[Any, RaftclusterError | None], None]) -> None:
+        """Send the command that gives back a delivery which no taker has seen. `done` gets its outcome."""
 
-    def __len__(self) -> int:
-        return len(self._items)
+        def on_outcome(result: None, error: RaftclusterError | None) -> None:
+            if error is None or error.code != NOT_ENABLED:
+                return done(result, error)
+            try:  # A member runs release 0.2, so no item has a limit of attempts.
+                self.postpone.submit(done, id=delivery.id, attempt=delivery.attempt, lifetime=0.0)
+            except RaftclusterError as refusal:
+                done(None, refusal)
+
+        self.__give_back.submit(on_outcome, delivery.id, delivery.attempt)
+
+    @command
+    def __give_back(self, id: int, attempt: int) -> None:
+        """Make a taken item ready, and grant it another attempt in place of this one."""
+        state = self._states.get(id)
+        if state is None or state.attempts != attempt:
+            return
+        if limit := self.__limits.get(id):
+            self.__limits[id] = replace(limit, last_attempt=limit.last_attempt + 1)
+        self._place(id, replace(state, returns=None))
+
+    # ---- attempts and dead letters
+
+    def __state_in_attempt(self, id: int, attempt: int) -> _State | None:
+        """Return the item's state if the taker of this attempt may still change it, and otherwise None."""
+        state = self._states.get(id)
+        if state is None or state.attempts != attempt or self.__is_dead(id):
+            return None
+        failure = self.__failures.get(id)
+        return None if failure is not None and failure.attempt == attempt else state
+
+    def __is_last_attempt(self, id: int, state: _State) -> bool:
+        limit = self.__limits.get(id)
+        return limit is not None and state.attempts >= limit.last_attempt
+
+    def __is_dead(self, id: int) -> bool:
+        state = self._states.get(id)
+        if state is None or state.returns is None:
+            return False
+        return state.returns <= self.now and self.__is_last_attempt(id, state)
+
+    def __reason(self, id: int, state: _State) -> str:
+        """Return why the last attempt of a dead letter has failed."""
+        failure = self.__failures.get(id)
+        return failure.reason if failure is not None and failure.attempt == state.attempts else _TIMED_OUT
+
+    def __count_dead(self) -> int:
+        """Count the dead letters without reading them. Only the last attempts that are still running are read."""
+        running = self.__deaths.keys(start=(self.now, math.inf))
+        return len(self.__deaths) - sum(1 for _ in running)
+
+    @read
+    def __count_alive(self) -> int:
+        """Return the number of items that are no dead letters."""
+        return len(self._items) - self.__count_dead()
+
+    @read
+    def __dead_page(self, after: tuple[float, int], until: float) -> list[DeadLetter[V]]:
+        """Return the next dead letters after the one with this time and id, as far as they have died by `until`."""
+        last_time, last_id = after
+        keys = self.__deaths.keys(start=(last_time, last_id + 1), stop=(min(until, self.now), math.inf))
+        page = []
+        for time, id in islice(keys, _PAGE_LETTERS):
+            state = self._states[id]
+            page.append(DeadLetter(self._items[id], id, state.attempts, self.__reason(id, state), time))
+        return page
+
+    # ---- rows
+
+    def __add(self, item: V, state: _State, bound: int | None) -> int:
+        """Store a new item, and return its id. Raises `QueueFull` if the queue has `bound` items."""
+        if bound is not None and (count := self.__count_alive()) >= bound:
+            raise QueueFull(f"{self.name} has {count} items", subject=self.name, remedy="try again later")
+        number = self._numbers.get("last", 0) + 1
+        self._numbers["last"] = number
+        self._items[number] = item
+        self._place(number, state)
+        return number
+
+    def __remove(self, id: int) -> bool:
+        """Remove all rows of an item, and return whether there were any."""
+        self._place(id, None)
+        self.__limits.delete(id)
+        self.__failures.delete(id)
+        return self._items.delete(id)
+
+    @command
+    def __clear_some(self, last: int | None) -> int | None:
+        """Remove the oldest items up to the id `last`, which is the newest one if it is None.
+
+        Returns:
+            That id if there may be more to remove, and otherwise None.
+        """
+        if last is None:
+            last = self._numbers.get("last", 0)
+        ids = list(islice(self._states.keys(stop=last + 1), _CLEARED_ITEMS))
+        for id in ids:
+            self.__remove(id)
+        return last if len(ids) == _CLEARED_ITEMS else None
 
     def _overdue(self) -> Iterator[tuple[float, int]]:
         """Iterate over the keys in `_taken` whose time of return has come."""
@@ -260,20 +564,34 @@ class Queue(Replicated, Generic[V]):
         return self.now + lifetime
 
     def _place(self, id: int, state: _State | None) -> None:
-        """Store the item's new state, and list it in `_ready` or `_taken` accordingly. None removes it from both."""
+        """Store the item's new state, and list it in the table that goes with that. None removes state and listing."""
         old = self._states.get(id)
         if old is not None:
             del self._states[id]
             if old.returns is None:
                 del self._ready[old.priority, id]
-            else:
-                del self._taken[old.returns, id]
+            elif not self._taken.delete((old.returns, id)):
+                del self.__deaths[old.returns, id]
         if state is not None:
             self._states[id] = state
             if state.returns is None:
                 self._ready[state.priority, id] = None
+            elif self.__is_last_attempt(id, state):
+                self.__deaths[state.returns, id] = None
             else:
                 self._taken[state.returns, id] = None
+
+
+class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
+    """Ends its `with` block without an error if the node does not know a read, because it runs release 0.2."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, Rejected) and error.code == Rejected.code
+
+
+def _check_delay(delay: float) -> None:
+    if not 0 <= delay < math.inf:
+        raise invalid("delay", delay, "give 0 or more seconds")
 
 
 def _to_seconds(wait: float | None) -> float:

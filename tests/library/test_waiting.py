@@ -290,7 +290,7 @@ def test_a_worker_polls_a_node_that_announces_no_changes(
 
     def read_without_outlook(definition: Definition, request: Any, *arguments: Any) -> Any:
         name, given = request
-        return read(definition, ["unknown" if name == "_outlook" else name, given], *arguments)
+        return read(definition, ["unknown" if name == "_Queue__outlook" else name, given], *arguments)
 
     monkeypatch.setattr(Definition, "read", read_without_outlook)
     server = WorkerServer(node, tmp_path / "former.sock")

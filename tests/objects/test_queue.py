@@ -1,0 +1,209 @@
+"""The queue's delays, limits of attempts and dead letters, on one host in memory."""
+
+import asyncio
+import math
+
+import pytest
+
+from raftcluster import Rejected
+from raftcluster.objects import DeadLetter, Delivery, Queue, QueueFull, command
+from tests.objects.hosts import handle
+
+
+class Jobs(Queue[str], name="jobs"):
+    @command
+    def retry_all(self) -> int:
+        return sum(self.retry(letter.id) for letter in self.dead_letters())
+
+
+def add_dead_letter(jobs, item="scan", reason="broken"):
+    number = jobs.schedule(item, max_attempts=1, priority=-1)
+    jobs.take()
+    jobs.fail(number, 1, reason)
+    return number
+
+
+def counts(jobs):
+    return {"len": len(jobs), "ready": jobs.count_ready(), "dead": jobs.count_dead()}
+
+
+def test_a_delayed_item_is_ready_when_its_delay_ends_and_then_has_its_priority():
+    jobs, host = handle(Jobs)
+    jobs.schedule("urgent", delay=10, priority=-1)
+    host.advance(9.999)
+    assert jobs.take() is None
+    assert counts(jobs) == {"len": 1, "ready": 0, "dead": 0}
+    jobs.schedule("usual")
+    host.advance(0.001)
+    assert jobs.count_ready() == 2
+    assert jobs.take() == Delivery("urgent", 1, 1)
+
+
+def test_a_failed_item_lets_the_others_pass_during_its_delay():
+    jobs, host = handle(Jobs)
+    jobs.put("bad")
+    jobs.put("good")
+    jobs.take()
+    assert jobs.fail(1, 1, delay=5)
+    assert jobs.take().item == "good"
+    assert jobs.take() is None
+    host.advance(5)
+    assert jobs.take() == Delivery("bad", 1, 2)
+
+
+def test_an_item_that_fails_its_last_attempt_is_a_dead_letter_at_once():
+    jobs, host = handle(Jobs)
+    jobs.schedule("scan", max_attempts=2)
+    jobs.take()
+    jobs.fail(1, 1, "first")
+    jobs.take()
+    assert counts(jobs) == {"len": 1, "ready": 0, "dead": 0}
+    jobs.fail(1, 2, "second", delay=60)
+    assert list(jobs.dead_letters()) == [DeadLetter("scan", 1, 2, "second", jobs.now)]
+    host.advance(3600)
+    assert jobs.take() is None
+    assert counts(jobs) == {"len": 0, "ready": 0, "dead": 1}
+    assert asyncio.run(jobs.alen()) == 0
+
+
+def test_an_item_whose_taker_dies_in_the_last_attempt_is_a_dead_letter_without_a_further_command():
+    jobs, host = handle(Jobs)
+    jobs.schedule("scan", max_attempts=2)
+    jobs.take()
+    jobs.fail(1, 1, "an earlier reason")
+    jobs.take(lifetime=10)
+    assert jobs.postpone(1, 2, 20)
+    host.advance(19.999)
+    assert list(jobs.dead_letters()) == []
+    assert not jobs.retry(1)
+    assert not jobs.discard(1)
+    host.advance(0.001)
+    assert not jobs.is_ready()
+    assert list(jobs.dead_letters()) == [DeadLetter("scan", 1, 2, "not acknowledged in time", jobs.now)]
+
+
+def test_a_late_taker_cannot_revive_a_dead_letter_but_can_acknowledge_it():
+    jobs, host = handle(Jobs)
+    jobs.schedule("scan", max_attempts=1)
+    jobs.take(lifetime=1)
+    host.advance(1)
+    assert not jobs.postpone(1, 1, 60)
+    assert not jobs.fail(1, 1, "late")
+    assert jobs.acknowledge(1)
+    assert jobs.count_dead() == 0
+
+
+def test_only_the_present_taker_can_fail_an_item_and_only_once():
+    jobs, _ = handle(Jobs)
+    jobs.put("scan")
+    assert not jobs.fail(1, 0)
+    jobs.take(lifetime=0)
+    jobs.take()
+    assert not jobs.fail(1, 1)
+    assert jobs.fail(1, 2, delay=60)
+    assert not jobs.fail(1, 2)
+    assert not jobs.postpone(1, 2, 0)
+    assert not jobs.fail(7, 1)
+    assert not jobs.is_ready()
+
+
+def test_a_dead_letter_that_is_retried_has_all_its_attempts_again():
+    jobs, _ = handle(Jobs)
+    jobs.schedule("scan", max_attempts=2)
+    assert [jobs.take(lifetime=0) for _ in range(3)] == [Delivery("scan", 1, 1), Delivery("scan", 1, 2), None]
+    assert jobs.retry(1)
+    assert not jobs.retry(1)
+    assert not jobs.postpone(1, 2, 60)
+    assert [jobs.take(lifetime=0) for _ in range(3)] == [Delivery("scan", 1, 3), Delivery("scan", 1, 4), None]
+
+
+def test_a_discarded_dead_letter_leaves_only_the_last_id():
+    jobs, host = handle(Jobs)
+    number = add_dead_letter(jobs)
+    assert jobs.discard(number)
+    assert not jobs.discard(number)
+    assert len(host.stored("jobs", "rows")) == 1
+
+
+def test_dead_letters_are_listed_over_several_pages_with_their_reasons_cut():
+    jobs, _ = handle(Jobs)
+    numbers = [add_dead_letter(jobs, reason="x" * 5_000) for _ in range(60)]
+
+    async def listed():
+        return [letter async for letter in jobs.adead_letters()]
+
+    letters = list(jobs.dead_letters())
+    assert [letter.id for letter in letters] == numbers
+    assert letters[0].reason == "x" * 1_000
+    assert asyncio.run(listed()) == letters
+    assert jobs.retry_all() == 60
+
+
+def test_a_loop_that_retries_dead_letters_ends_although_they_die_again():
+    jobs, host = handle(Jobs)
+    add_dead_letter(jobs)
+    seen = 0
+    for letter in jobs.dead_letters():
+        seen += 1
+        assert seen == 1
+        host.advance(1)
+        jobs.retry(letter.id)
+        jobs.take(lifetime=0)
+    assert jobs.count_dead() == 1
+
+
+@pytest.mark.parametrize("add", ["put", "schedule"])
+def test_a_bound_counts_delayed_items_but_no_dead_letters_and_0_refuses_all(add):
+    jobs, _ = handle(Jobs)
+    with pytest.raises(QueueFull, match="jobs has 0 items"):
+        getattr(jobs, add)("scan", bound=0)
+    add_dead_letter(jobs)
+    jobs.schedule("later", delay=60)
+    getattr(jobs, add)("scan", bound=2)
+    with pytest.raises(QueueFull, match="jobs has 2 items"):
+        getattr(jobs, add)("scan", bound=2)
+
+
+@pytest.mark.parametrize("clear", [Jobs.clear, lambda jobs: asyncio.run(jobs.aclear())], ids=["clear", "aclear"])
+def test_clear_removes_items_in_every_state_and_uses_no_id_again(clear):
+    jobs, host = handle(Jobs)
+    add_dead_letter(jobs)
+    jobs.schedule("later", delay=60, max_attempts=3)
+    for _ in range(210):
+        jobs.put("scan")
+    taken = jobs.take()
+    clear(jobs)
+    assert len(host.stored("jobs", "rows")) == 1
+    assert jobs.put("next") == 213
+    assert not jobs.acknowledge(taken.id)
+
+
+def test_clear_keeps_items_that_are_put_between_its_commands(monkeypatch):
+    jobs, host = handle(Jobs)
+    for _ in range(200):
+        jobs.put("old")
+    propose = host.propose
+
+    def propose_and_put(*arguments, **named):
+        result = propose(*arguments, **named)
+        propose("jobs", ["put", {"item": "new"}])
+        return result
+
+    monkeypatch.setattr(host, "propose", propose_and_put)
+    jobs.clear()
+    assert len(jobs) == 2
+
+
+@pytest.mark.parametrize("delay", [-1, math.inf, math.nan])
+def test_a_delay_must_be_seconds(delay):
+    jobs, _ = handle(Jobs)
+    with pytest.raises(Rejected, match="delay=.* is invalid"):
+        jobs.schedule("scan", delay=delay)
+    with pytest.raises(Rejected, match="delay=.* is invalid"):
+        jobs.fail(1, 1, delay=delay)
+
+
+def test_an_item_needs_at_least_one_attempt():
+    jobs, _ = handle(Jobs)
+    with pytest.raises(Rejected, match="max_attempts=0 is invalid"):
+        jobs.schedule("scan", max_attempts=0)
