@@ -36,7 +36,7 @@ from raftcluster.machine import ReadTables, Tables
 from raftcluster.objects.catalog import ANNOUNCEMENT, Catalog, Signatures
 from raftcluster.objects.context import Frame, ReadFrame
 from raftcluster.objects.encoding import Mismatch, Scope, convert_field
-from raftcluster.objects.methods import Method, Signature
+from raftcluster.objects.methods import Attribute, Method, Signature
 from raftcluster.objects.rows import ObjectRows, table_prefix
 from raftcluster.objects.table import BoundTable, NoSuchKey, Table
 from raftcluster.objects.table_type import TableType
@@ -291,7 +291,7 @@ def _members(kind: type, root: type) -> Iterator[_Member]:
         for name, value in list(vars(owner).items()):
             if name in ("name", "schema") and "_definition" in vars(owner):
                 continue  # The library has set these two, on a base that is a named object itself.
-            if isinstance(value, Method) and value.gives_way_in(kind):
+            if isinstance(value, Attribute) and value.gives_way_in(kind):
                 continue
             if name not in replaced and (name == "__init__" or not name.startswith("__")):
                 # A plain method does not replace the command that it overrides, because it may call that command.

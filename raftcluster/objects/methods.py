@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
@@ -12,6 +12,7 @@ from raftcluster.objects.encoding import Encoding, Mismatch, Scope, convert_fiel
 
 P = ParamSpec("P")
 R = TypeVar("R")
+M = TypeVar("M")
 Check = Callable[[Mapping[str, Value]], None]
 """A function that gets the encoded arguments of a call by name, and raises `Rejected` for invalid ones."""
 
@@ -37,14 +38,15 @@ def read(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
     return Method(function, is_command=False)
 
 
-def added(method: Method[P, R]) -> Method[P, R]:
-    """Mark a command or read that a ready-made object has gained after its first release.
+def added(method: M) -> M:
+    """Mark a command, read or plain method that a ready-made object has gained after its first release.
 
     A program's class may have that name already. Its own attribute stays in force, even if it comes from a mixin that
     is listed after the ready-made object.
     """
-    method.is_added = True
-    return method
+    attribute = method if isinstance(method, Attribute) else _PlainMethod(method)
+    attribute.is_added = True
+    return cast(M, attribute)
 
 
 def checked_by(check: Check) -> Callable[[Method[P, R]], Method[P, R]]:
@@ -61,25 +63,46 @@ def checked_by(check: Check) -> Callable[[Method[P, R]], Method[P, R]]:
     return decorate
 
 
-class Method(Generic[P, R]):
-    """A command or a read as an attribute of its class. An instance of the class gets a `BoundMethod` from it."""
+class Attribute:
+    """An attribute of a replicated class that knows its name, and can be marked as `added`."""
 
-    def __init__(self, function: Callable[Concatenate[Any, P], R], *, is_command: bool) -> None:
-        self.function: Callable[..., Any] = function
-        self.name = ""
-        self.is_command = is_command
-        self.is_added = False
-        self.check: Check | None = None
-        self._defined_in: Any = None
-        self.__doc__ = function.__doc__
+    name = ""
+    is_added = False
+    _defined_in: Any = None
 
     def __set_name__(self, owner: type, name: str) -> None:
         self.name = name
         self._defined_in = owner
 
     def gives_way_in(self, kind: type) -> bool:
-        """Return True if the method is `added`, and a later base of `kind` has an attribute of the same name."""
+        """Return True if the attribute is `added`, and a later base of `kind` has one of the same name."""
         return self.is_added and any(self.name in vars(base) for base in _bases_after(self._defined_in, kind))
+
+    def _of_later_base(self, instance: object, owner: type) -> Any:
+        """Return the attribute to which this one gives way. The arguments are those of `__get__`."""
+        return getattr(super(self._defined_in, owner if instance is None else instance), self.name)
+
+
+class _PlainMethod(Attribute):
+    """A method that is neither a command nor a read, and is marked as `added`."""
+
+    def __init__(self, function: Any) -> None:
+        self._function = function
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        if self.gives_way_in(owner):
+            return self._of_later_base(instance, owner)
+        return self._function.__get__(instance, owner)
+
+
+class Method(Attribute, Generic[P, R]):
+    """A command or a read as an attribute of its class. An instance of the class gets a `BoundMethod` from it."""
+
+    def __init__(self, function: Callable[Concatenate[Any, P], R], *, is_command: bool) -> None:
+        self.function: Callable[..., Any] = function
+        self.is_command = is_command
+        self.check: Check | None = None
+        self.__doc__ = function.__doc__
 
     @overload
     def __get__(self, instance: None, owner: type) -> Self: ...
@@ -87,8 +110,7 @@ class Method(Generic[P, R]):
     def __get__(self, instance: object, owner: type) -> BoundMethod[P, R]: ...
     def __get__(self, instance: object, owner: type) -> Self | BoundMethod[P, R]:
         if self.is_added and self.gives_way_in(owner):
-            later_bases = super(self._defined_in, owner if instance is None else instance)
-            return getattr(later_bases, self.name)  # type: ignore[no-any-return]
+            return self._of_later_base(instance, owner)  # type: ignore[no-any-return]
         return self if instance is None else BoundMethod(self, instance)
 
 

@@ -9,7 +9,7 @@ Each item has a row in `_items` and in `_states`, and is listed in exactly one o
 So time alone ends a delay, or makes a dead letter of an item whose taker has died. No command is needed for that.
 
 A subclass that was written for release 0.2 may have any name that `Queue` lacked then. Therefore the later private
-names begin with two underscores, and no method calls a later public one.
+names begin with two underscores. The later public ones are marked as `added`, and no method calls them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftcluster.internal.completions import complete
 from raftcluster.internal.lines import POLL_SECONDS, Outlook
 from raftcluster.objects.definition import NOT_ENABLED
 from raftcluster.objects.handle import Handle
-from raftcluster.objects.methods import command, read
+from raftcluster.objects.methods import added, command, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 from raftcluster.objects.twins import has_twin
@@ -162,6 +162,7 @@ class Queue(Replicated, Generic[V]):
         """
         return self.__add(item, _State(priority), bound)
 
+    @added
     @command
     def schedule(
         self,
@@ -303,6 +304,7 @@ class Queue(Replicated, Generic[V]):
         self._place(id, replace(state, returns=self._after(lifetime)))
         return True
 
+    @added
     @command
     def fail(self, id: int, attempt: int, reason: str = "", *, delay: float = 0.0) -> bool:
         """Give back a taken item whose work has failed. After its last attempt it is a dead letter at once.
@@ -329,6 +331,7 @@ class Queue(Replicated, Generic[V]):
         self._place(id, replace(state, returns=returns))
         return True
 
+    @added
     @has_twin
     def dead_letters(self) -> Iterator[DeadLetter[V]]:
         """Iterate over the dead letters, from the oldest to the newest. The loop may `retry` or `discard` them.
@@ -341,6 +344,7 @@ class Queue(Replicated, Generic[V]):
             yield from page
             after = (page[-1].time, page[-1].id)
 
+    @added
     async def adead_letters(self) -> AsyncIterator[DeadLetter[V]]:
         """Do the same as `dead_letters`, for `async for`."""
         until = await self._context.aread([".time", []]) / 1000
@@ -350,6 +354,7 @@ class Queue(Replicated, Generic[V]):
                 yield letter
             after = (page[-1].time, page[-1].id)
 
+    @added
     @command
     def retry(self, id: int) -> bool:
         """Make a dead letter ready again, with as many attempts as it had at first. No `bound` applies.
@@ -368,6 +373,7 @@ class Queue(Replicated, Generic[V]):
         self._place(id, replace(state, returns=None))
         return True
 
+    @added
     @command
     def discard(self, id: int) -> bool:
         """Remove a dead letter.
@@ -377,6 +383,7 @@ class Queue(Replicated, Generic[V]):
         """
         return self.__is_dead(id) and self.__remove(id)
 
+    @added
     @has_twin
     def clear(self) -> None:
         """Remove all items: the ready, delayed and taken ones, and the dead letters. No id is used again.
@@ -388,6 +395,7 @@ class Queue(Replicated, Generic[V]):
         while last is not None:
             last = self.__clear_some(last)
 
+    @added
     async def aclear(self) -> None:
         """Do the same as `clear`, from asyncio."""
         last = await self.__clear_some.acall(None)
@@ -399,6 +407,7 @@ class Queue(Replicated, Generic[V]):
         """Return whether `take` would find an item now."""
         return len(self._ready) > 0 or any(self._overdue())
 
+    @added
     @read
     def count_ready(self) -> int:
         """Return the number of items that can be taken now.
@@ -407,11 +416,13 @@ class Queue(Replicated, Generic[V]):
         """
         return len(self._ready) + sum(1 for _ in self._overdue())
 
+    @added
     @read
     def count_dead(self) -> int:
         """Return the number of dead letters."""
         return self.__count_dead()
 
+    @added
     async def alen(self) -> int:
         """Return the number of ready, delayed and taken items, from asyncio."""
         with _UnlessNodeLacksRead():
@@ -515,9 +526,9 @@ class Queue(Replicated, Generic[V]):
         last_time, last_id = after
         keys = self.__deaths.keys(start=(last_time, last_id + 1), stop=(min(until, self.now), math.inf))
         page = []
-        for time, id in islice(keys, _PAGE_LETTERS):
-            state = self._states[id]
-            page.append(DeadLetter(self._items[id], id, state.attempts, self.__reason(id, state), time))
+        for time, number in islice(keys, _PAGE_LETTERS):
+            state = self._states[number]
+            page.append(DeadLetter(self._items[number], number, state.attempts, self.__reason(number, state), time))
         return page
 
     # ---- rows
@@ -549,8 +560,8 @@ class Queue(Replicated, Generic[V]):
         if last is None:
             last = self._numbers.get("last", 0)
         ids = list(islice(self._states.keys(stop=last + 1), _CLEARED_ITEMS))
-        for id in ids:
-            self.__remove(id)
+        for number in ids:
+            self.__remove(number)
         return last if len(ids) == _CLEARED_ITEMS else None
 
     def _overdue(self) -> Iterator[tuple[float, int]]:

@@ -213,6 +213,20 @@ def test_a_waiter_gets_an_item_that_comes_back_by_itself_or_by_a_leap_of_time(
     assert jobs.acknowledge(ident)
 
 
+def test_waiters_are_woken_by_the_end_of_a_delay_without_polling(host: Node | Worker, looks: list[object]) -> None:
+    jobs = Jobs(host)
+    delay = 10 * POLL_SECONDS
+    began = jobs.now
+    ident = jobs.schedule(1, delay=delay)
+    looks.clear()
+    assert jobs.get(LONG) == Delivery(1, ident, 1)
+    assert jobs.fail(ident, 1, delay=delay)
+    assert run_without_threads(jobs.aget) == Delivery(1, ident, 2)
+    assert looks.count("read") < 20  # Polling would need more, and waking at the time needs about half.
+    assert jobs.now >= began + 2 * delay
+    assert jobs.acknowledge(ident)
+
+
 def test_a_subclass_whose_readiness_depends_on_the_time_is_still_asked(cluster: Cluster) -> None:
     timed = Timed(cluster[0])
     ident = timed.put(round(timed.now * 1000) + 200)
@@ -224,7 +238,7 @@ def test_a_task_that_is_cancelled_while_it_is_served_keeps_nothing(
     host: Node | Worker, monkeypatch: pytest.MonkeyPatch, by_the_loop: bool
 ) -> None:
     jobs = Jobs(host)
-    ident = jobs.put(1)
+    ident = jobs.schedule(1, max_attempts=1)
     lease = host.lease("lock", seconds=3600)
 
     async def cancel_when_sent(owner: Any, waiting: Callable[[], Any]) -> None:

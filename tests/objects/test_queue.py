@@ -6,7 +6,7 @@ import math
 import pytest
 
 from raftcluster import Rejected
-from raftcluster.objects import DeadLetter, Delivery, Queue, QueueFull, command
+from raftcluster.objects import DeadLetter, Delivery, Queue, QueueFull, Table, command
 from tests.objects.hosts import handle
 
 
@@ -142,13 +142,12 @@ def test_dead_letters_are_listed_over_several_pages_with_their_reasons_cut():
 def test_a_loop_that_retries_dead_letters_ends_although_they_die_again():
     jobs, host = handle(Jobs)
     add_dead_letter(jobs)
-    seen = 0
-    for letter in jobs.dead_letters():
-        seen += 1
-        assert seen == 1
-        host.advance(1)
-        jobs.retry(letter.id)
-        jobs.take(lifetime=0)
+    letters = jobs.dead_letters()
+    first = next(letters)
+    host.advance(1)
+    jobs.retry(first.id)
+    jobs.take(lifetime=0)
+    assert list(letters) == []
     assert jobs.count_dead() == 1
 
 
@@ -197,9 +196,9 @@ def test_clear_keeps_items_that_are_put_between_its_commands(monkeypatch):
 @pytest.mark.parametrize("delay", [-1, math.inf, math.nan])
 def test_a_delay_must_be_seconds(delay):
     jobs, _ = handle(Jobs)
-    with pytest.raises(Rejected, match="delay=.* is invalid"):
+    with pytest.raises(Rejected, match=r"delay=.* is invalid"):
         jobs.schedule("scan", delay=delay)
-    with pytest.raises(Rejected, match="delay=.* is invalid"):
+    with pytest.raises(Rejected, match=r"delay=.* is invalid"):
         jobs.fail(1, 1, delay=delay)
 
 
@@ -207,3 +206,39 @@ def test_an_item_needs_at_least_one_attempt():
     jobs, _ = handle(Jobs)
     with pytest.raises(Rejected, match="max_attempts=0 is invalid"):
         jobs.schedule("scan", max_attempts=0)
+
+
+NEW_NAMES = (
+    *("schedule", "fail", "retry", "discard", "clear", "aclear", "dead_letters", "adead_letters"),
+    *("count_ready", "count_dead", "alen"),
+)
+
+
+def own_command():
+    def own(self) -> str:
+        return "own"
+
+    return command(own)
+
+
+OWN_MEMBERS = {
+    "command": (own_command, lambda member: member() == "own"),
+    "plain method": (lambda: lambda self: "own", lambda member: member() == "own"),
+    "table": (lambda: Table(int), lambda member: member.get("key", "own") == "own"),
+}
+"""For each kind of member, a function that makes one, and a function that recognises it at a handle."""
+
+
+@pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a later mixin"])
+@pytest.mark.parametrize("kind", OWN_MEMBERS)
+def test_a_subclass_keeps_its_own_members_with_the_new_names(kind, is_in_mixin):
+    make, is_own = OWN_MEMBERS[kind]
+    members = {name: make() for name in NEW_NAMES}
+    mixin = type("Mixin", (), members if is_in_mixin else {})
+    jobs, _ = handle(type("Own", (Queue, mixin), {} if is_in_mixin else members, name="own"))
+    assert [name for name in NEW_NAMES if not is_own(getattr(jobs, name))] == []
+    assert jobs.put("scan", bound=1) == 1
+    assert jobs.get(wait=0) == Delivery("scan", 1, 1)
+    assert jobs.postpone(1, 1, 0)
+    assert len(jobs) == 1
+    assert jobs.acknowledge(1)

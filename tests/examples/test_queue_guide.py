@@ -1,0 +1,71 @@
+"""docs/queue.md: every program runs as it is printed, and does what the page says."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+
+from tests.objects.hosts import ObjectHost
+from tests.support.checkout import ROOT
+
+PAGE = (ROOT / "docs" / "queue.md").read_text()
+WORKER, ADDING, DEAD_LETTERS, LONG_JOB = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+
+
+def run(source: str, names: dict[str, Any]) -> None:
+    exec(compile(source, "docs/queue.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+
+
+@pytest.fixture
+def guide() -> dict[str, Any]:
+    """Return the names of the page after its first two programs. Its worker does not wait for an item."""
+    names: dict[str, Any] = {"__name__": __name__}
+    run(WORKER.replace("wait=5", "wait=0"), names)
+    names["node"] = ObjectHost(names["Scans"])
+    run(ADDING, names)
+    return names
+
+
+def test_a_broken_job_is_tried_twice_and_listed(guide: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
+    scanned = []
+
+    def scan(name: str) -> None:
+        scanned.append(name)
+        if name == "broken.pdf":
+            raise OSError("no such file")
+
+    for seconds in (0, 2, 3600):
+        guide["node"].advance(seconds)
+        guide["work"](guide["scans"], scan)
+    assert scanned == ["urgent.pdf", "broken.pdf", "broken.pdf", "nightly.pdf"]
+    run(DEAD_LETTERS, guide)
+    assert capsys.readouterr().out == "broken.pdf 2 no such file\n"
+    assert guide["scans"].count_dead() == 0
+    assert len(guide["scans"]) == 0
+
+
+def test_the_job_of_dead_workers_is_retried(guide: dict[str, Any]) -> None:
+    scans = guide["scans"]
+    scans.acknowledge(scans.take().id)
+    for _ in range(2):
+        scans.take(lifetime=60)
+        guide["node"].advance(60)
+    assert scans.take() is None
+    run(DEAD_LETTERS, guide)
+    assert scans.take().item == "broken.pdf"
+
+
+@pytest.mark.parametrize(("seconds", "is_kept"), [(50, True), (70, False)])
+def test_a_long_job_keeps_its_item_while_its_steps_are_short(
+    guide: dict[str, Any], seconds: int, is_kept: bool
+) -> None:
+    scans = guide["scans"]
+    run(LONG_JOB, guide)
+
+    def step() -> None:
+        guide["node"].advance(seconds)
+        scans.take()
+
+    assert guide["work_in_steps"](scans, scans.take(), [step] * 3) == is_kept
