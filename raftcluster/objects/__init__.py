@@ -19,6 +19,7 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 4. The method uses its tables through a `context`. `table_type` and `keys` convert keys and values, and `rows` stores
    them.
 
+`succession` refuses a next version of a class that would lose data, with `type_changes` and `defaults`.
 `upkeep` is a node's background work. `watch` has the iterators over changes, which read from a `change_cursor`, and
 `twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`, and
 `naming` makes several objects of one class.
@@ -26,6 +27,7 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 
 from raftcluster.internal.cursors import FellBehind
 from raftcluster.objects.containers import Counter, Dict, Set
+from raftcluster.objects.encoding import StoredAs
 from raftcluster.objects.methods import BoundMethod, command, read
 from raftcluster.objects.naming import named
 from raftcluster.objects.queue import DeadLetter, Delivery, Queue, QueueFull
@@ -53,6 +55,7 @@ __all__ = [
     "RateLimit",
     "Replicated",
     "Set",
+    "StoredAs",
     "Table",
     "Watch",
     "command",

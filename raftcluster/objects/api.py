@@ -18,6 +18,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.objects.change_cursor import ChangeCursor
 from raftcluster.objects.definition import ANNOUNCE, Definition
 from raftcluster.objects.replicated import Replicated
+from raftcluster.objects.succession import check_first_start, check_readable
 from raftcluster.objects.upkeep import ObjectUpkeep, ReadMembers
 
 log = logging.getLogger("raftcluster.objects")
@@ -58,10 +59,8 @@ class Objects(ObjectUpkeep):
             if isinstance(each, Replicated):
                 definitions.setdefault(each.name, {})[each.schema] = each._definition
         for name, versions in definitions.items():
-            old_tables = versions[min(versions)].tables
-            new_tables = versions[max(versions)].tables
-            for table in sorted(old_tables.keys() & new_tables.keys()):
-                new_tables[table].check_successor_of(old_tables[table])
+            if len(versions) > 1:
+                check_readable(versions[min(versions)], versions[max(versions)])
             self._followers[name] = Followers()
             host.on_apply(name, self._followers[name].signal)
             self._lines[name] = Lines()
@@ -78,10 +77,12 @@ class Objects(ObjectUpkeep):
 
         Raises:
             DataVersion: A class lacks a command or table that the cluster has enabled.
+            Rejected: A next version of a class would lose data without saying so, or could not read it.
         """
         for name in self._running():
             for definition in self._definitions[name].values():
                 definition.check(tables(name))
+            check_first_start(self._definitions[name], self._host.id, tables(name))
 
     def check_command(self, machine: str, command: Value) -> None:
         """Raise `Rejected` if a caller proposes an announcement, because a false one would stop all nodes."""

@@ -27,7 +27,7 @@ from __future__ import annotations
 import inspect
 import re
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
@@ -39,7 +39,7 @@ from raftcluster.objects.encoding import Mismatch, Scope, convert_field
 from raftcluster.objects.methods import Attribute, Method, Signature
 from raftcluster.objects.rows import ObjectRows, table_prefix
 from raftcluster.objects.table import BoundTable, NoSuchKey, Table
-from raftcluster.objects.table_type import TableType
+from raftcluster.objects.table_type import TableType, Upgrades
 
 ANNOUNCE: Final = ".announce"
 WATCH: Final = ".watch"
@@ -48,6 +48,8 @@ NOT_ENABLED: Final = "not-enabled"
 """A call is rejected with this code if some members lack its command, or one of its arguments."""
 
 _NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,31}")
+_ITEMS: Final = "items"
+"""In the paths of `dropped=`, this stands for each table in which a ready-made object keeps the program's values."""
 _RESERVED: Final = ("__init__", "name", "schema", "tables", "apply", "tick", "inspect", "now", "random")
 _ROW_READS: Final[Mapping[str, Any]] = {
     ".get": ObjectRows.get,
@@ -89,7 +91,9 @@ class Definition:
     Each node that runs the class calls `apply` and `read` on its tick thread.
     """
 
-    def __init__(self, kind: type, root: type, name: str, version: int) -> None:
+    def __init__(
+        self, kind: type, root: type, name: str, version: int, dropped: Sequence[str], upgrades: Upgrades
+    ) -> None:
         """Check a class, and collect its members.
 
         Args:
@@ -97,6 +101,8 @@ class Definition:
             root: The class `Replicated`, whose own attributes are left out. This module cannot import it.
             name: The name of the object's data in the cluster.
             version: The version of the class.
+            dropped: The tables and fields of the former version whose data this one gives up.
+            upgrades: The upgrades of the items of a ready-made object.
 
         Raises:
             Rejected: The class cannot be replicated.
@@ -104,6 +110,8 @@ class Definition:
         self.kind = kind
         self.name = name
         self.version = version
+        self.dropped = dropped
+        self._upgrades = upgrades
         self.tables: dict[str, TableType] = {}
         self.methods: dict[str, Signature] = {}
         try:
@@ -113,13 +121,14 @@ class Definition:
                 raise Mismatch(f"version={version!a} is invalid", "count from 1")
             for member in _members(kind, root):
                 convert_field(member.name, self._add, member)
+            self._check_tables()
             self.errors = _errors_by_code(kind)
         except Mismatch as error:
             raise Rejected(f"{kind.__name__}: {error}", subject=kind.__name__, remedy=error.remedy) from None
         commands = {name: each for name, each in self.methods.items() if each.is_command}
         self.signatures: Signatures = {
             **{name: commands[name].text for name in sorted(commands)},
-            **{name: self.tables[name].text for name in sorted(self.tables)},
+            **dict(sorted((each.name, each.text) for each in self.tables.values())),
         }
         self._prepared = _Prepared(None, {}, {})
 
@@ -146,7 +155,28 @@ class Definition:
         if len(types) != 2:
             raise Mismatch("its types are missing", f"write Table(int), or `{name}: Table[str, int] = Table()`")
         key, value = types
-        return TableType(name, self.version, key, value, table._upgrades, table._max_bytes, member.scope)
+        stored = name if table._stored_as is None else table._stored_as
+        if table._stored_as is not None and (type(stored) is not str or not stored.isidentifier()):
+            raise Mismatch(f"stored_as={stored!a} is invalid", "give the table's former name")
+        has_items = isinstance(value, typing.TypeVar) and member.owner.__module__.startswith("raftcluster.objects.")
+        upgrades = self._upgrades if has_items else table._upgrades
+        label = _ITEMS if has_items else stored
+        return TableType(stored, self.version, key, value, upgrades, table._max_bytes, member.scope, label)
+
+    def _check_tables(self) -> None:
+        """Raise `Mismatch` if two members have one name in the cluster, or `dropped=` or `upgrade=` do not fit."""
+        if not isinstance(self.dropped, list | tuple) or not all(type(each) is str for each in self.dropped):
+            raise Mismatch(f"dropped={self.dropped!a} is invalid", 'give a list, such as ["table", "table.field"]')
+        owners = {name: name for name, each in self.methods.items() if each.is_command and name not in self.tables}
+        for name, table in self.tables.items():
+            if owners.setdefault(table.name, name) != name:
+                text = f"{owners[table.name]} and {name} are both called {table.name} in the cluster"
+                raise Mismatch(text, "give the new one another name, or another stored_as=")
+            if table.name in self.dropped:
+                remedy = "remove the table; to begin with an empty one, give it stored_as= with an unused name"
+                raise Mismatch(f"{table.name} is dropped, but {name} still has its rows", remedy)
+        if self._upgrades and all(each.label == each.name for each in self.tables.values()):
+            raise Mismatch("upgrade= of a class is for the items of a ready-made object", "give it to the Table")
 
     # ---- commands
 

@@ -27,6 +27,7 @@ from uuid import UUID
 
 from raftcluster.codec import Value, check_nesting, pack, unpack
 from raftcluster.errors import FrameError
+from raftcluster.objects.defaults import varying_fields
 
 SUPPORTED: Final = (
     "use None, bool, int, float, str, bytes, datetime, date, timedelta, Decimal, UUID, enums, literals, dataclasses, "
@@ -43,6 +44,19 @@ class Mismatch(Exception):
         self.remedy = remedy
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
+class StoredAs:
+    """Gives a field of a record another name in the cluster than in the program, so that a renamed one keeps its data.
+
+        limit: Annotated[int, StoredAs("quota")] = 100
+
+    Nothing that is stored or sent changes by such a renaming, so it needs no new version. The annotation must stay.
+    """
+
+    name: str
+    """The name under which the field is stored, which is the one that it had first."""
+
+
 class Encoding(NamedTuple):
     """The conversions of one type to plain values and back. Both raise `Mismatch` for a value that does not fit."""
 
@@ -51,19 +65,15 @@ class Encoding(NamedTuple):
     encode: Callable[[Any], Value]
     decode: Callable[[Value], Any]
     fields: Mapping[str, Any] | None = None
-    """The `Encoding` of each field of a record, by name. It is None for other types."""
+    """The `Encoding` of each field of a record, by its stored name. It is None for other types."""
     required: frozenset[str] = frozenset()
-    """The names of a record's fields that have no default."""
-
-    def can_read(self, old: Encoding) -> bool:
-        """Return whether this encoding decodes everything that `old` has encoded.
-
-        It does if the type is the same, or is a record that has lost fields or has gained fields with defaults.
-        """
-        if self.fields is None or old.fields is None:
-            return self.text == old.text
-        shared = self.fields.keys() & old.fields.keys()
-        return self.required <= shared and all(self.fields[name].can_read(old.fields[name]) for name in shared)
+    """The stored names of a record's fields that have no default."""
+    varying: frozenset[str] = frozenset()
+    """The stored names of a record's fields whose default may differ between calls."""
+    form: str = ""
+    """What holds the `parts`: "union", "tagged", "dict", "fixed tuple", or the name of a collection such as "list"."""
+    parts: tuple[Encoding, ...] = ()
+    """The encodings of a container's items, or of a union's members."""
 
 
 class Scope(NamedTuple):
@@ -284,7 +294,7 @@ def _collection(origin: Any, item: Encoding) -> Encoding:
     def decode(value: Value) -> Any:
         return kind(map(item.decode, _checked_container(value, list, text)))
 
-    return Encoding(text, encode, decode)
+    return Encoding(text, encode, decode, form=kind.__name__, parts=(item,))
 
 
 def _fixed_tuple(items: list[Encoding]) -> Encoding:
@@ -302,7 +312,7 @@ def _fixed_tuple(items: list[Encoding]) -> Encoding:
     def decode(value: Value) -> Any:
         return tuple(encoding.decode(each) for encoding, each in with_encodings(value))
 
-    return Encoding(text, encode, decode)
+    return Encoding(text, encode, decode, form="fixed tuple", parts=tuple(items))
 
 
 def _mapping(key: Encoding, item: Encoding) -> Encoding:
@@ -319,7 +329,7 @@ def _mapping(key: Encoding, item: Encoding) -> Encoding:
     def decode(value: Value) -> Any:
         return dict(map(pair.decode, _checked_container(value, list, text)))
 
-    return Encoding(text, encode, decode)
+    return Encoding(text, encode, decode, form="dict", parts=(key, item))
 
 
 # ---- records
@@ -330,32 +340,65 @@ def _record(kind: Any, scope: Scope) -> Encoding:
 
     Decoding ignores a stored field that the class lacks. A field that is not stored gets its default.
     """
-    fields = _field_encodings(kind, scope)
+    encodings = _field_encodings(kind, scope)
+    stored_names = _stored_names(kind, encodings, scope)
+    fields = [(stored, name, encodings[name]) for stored, name in sorted(stored_names.items())]
     required = _required_fields(kind)
     is_dict = typing.is_typeddict(kind)
 
+    def as_stored(names: abc.Set[str]) -> frozenset[str]:
+        return frozenset(stored for stored, name in stored_names.items() if name in names)
+
     def check_keys(given: abc.Set[str]) -> None:
-        if is_dict and not required <= given <= fields.keys():
+        if is_dict and not required <= given <= encodings.keys():
             raise Mismatch(f"a dict with other keys than {kind.__name__} has")
 
     def encode(value: Any) -> Value:
         if type(value) is not (dict if is_dict else kind):  # A subclass is refused, since its fields would be lost.
             raise _mismatch(value, kind.__name__)
-        given = value if is_dict else {name: getattr(value, name) for name in fields}
+        given = value if is_dict else {name: getattr(value, name) for name in encodings}
         check_keys(given.keys())
-        return {name: convert_field(name, each.encode, given[name]) for name, each in fields.items() if name in given}
+        return {key: convert_field(key, each.encode, given[name]) for key, name, each in fields if name in given}
 
     def decode(value: Value) -> Any:
         given = _checked_container(value, dict, kind.__name__)
-        known = {name: convert_field(name, each.decode, given[name]) for name, each in fields.items() if name in given}
+        known = {name: convert_field(key, each.decode, given[key]) for key, name, each in fields if key in given}
         check_keys(known.keys())
         try:
             return kind(**known)
         except TypeError:
-            raise Mismatch(f"{kind.__name__} lacks {', '.join(sorted(required - known.keys()))}") from None
+            raise Mismatch(f"{kind.__name__} lacks {', '.join(sorted(as_stored(required - known.keys())))}") from None
 
-    text = ", ".join(f"{name}: {each.text}" for name, each in fields.items())
-    return Encoding(f"{{{text}}}", encode, decode, fields, required)
+    by_stored_name = {stored: each for stored, _, each in fields}
+    text = ", ".join(f"{stored}: {each.text}" for stored, each in by_stored_name.items())
+    return Encoding(f"{{{text}}}", encode, decode, by_stored_name, as_stored(required), as_stored(varying_fields(kind)))
+
+
+def _stored_names(kind: Any, names: abc.Iterable[str], scope: Scope) -> dict[str, str]:
+    """Return the names of a record's fields by the names under which they are stored. See `StoredAs`."""
+    hints = typing.get_type_hints(kind, localns=dict(scope.names) or None, include_extras=True)
+    found: dict[str, str] = {}
+    for name in names:
+        hint = hints.get(name)
+        while typing.get_origin(hint) in (typing.Required, typing.NotRequired):
+            hint = typing.get_args(hint)[0]
+        if any(map(_stored_name, typing.get_args(hint))):
+            raise Mismatch(f"{name}: StoredAs is inside the type", "put Annotated[..., StoredAs(...)] around all of it")
+        stored = _stored_name(hint) or name
+        if found.setdefault(stored, name) != name:
+            text = f"{found[stored]} and {name} of {kind.__name__} are both stored as {stored}"
+            raise Mismatch(text, "give the new field a StoredAs with an unused name")
+    return found
+
+
+def _stored_name(hint: Any) -> str | None:
+    """Return the name that an annotation gives with `StoredAs`, or None."""
+    for each in getattr(hint, "__metadata__", ()):
+        if isinstance(each, StoredAs):
+            if type(each.name) is not str or not each.name.isidentifier():
+                raise Mismatch(f"StoredAs({each.name!a}) is invalid", "give the field's former name")
+            return each.name
+    return None
 
 
 def _field_encodings(kind: Any, scope: Scope) -> dict[str, Encoding]:
@@ -427,7 +470,7 @@ def _union(members: tuple[Any, ...], scope: Scope) -> Encoding:
 
     encode = first_that_fits([each.encode for each in options])
     decode = first_that_fits([each.decode for each in options])
-    return Encoding(text, encode, decode)
+    return Encoding(text, encode, decode, form="union", parts=tuple(options))
 
 
 def _tagged(name: str, inner: Encoding) -> Encoding:
@@ -443,4 +486,4 @@ def _tagged(name: str, inner: Encoding) -> Encoding:
                 return inner.decode(plain)
         raise _mismatch(value, name)
 
-    return Encoding(f"{name} {inner.text}", encode, decode)
+    return Encoding(f"{name} {inner.text}", encode, decode, form="tagged", parts=(inner,))

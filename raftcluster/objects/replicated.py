@@ -16,6 +16,7 @@ from raftcluster.objects.definition import Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.rows import TABLES, inspect_row
+from raftcluster.objects.table_type import Upgrades
 from raftcluster.objects.twins import twin_of
 
 
@@ -29,6 +30,10 @@ class Replicated:
     `name` identifies the object's data in the cluster, so it must never change. A class without a name is only a base
     for others. When a command or the type of a table changes, add `version=2` and use a `Migration`. A class that
     cannot be replicated raises `Rejected` where it is defined.
+
+    A next version that gives up data must say so: `dropped=["table", "table.field"]` lists what the former version had,
+    by the stored names. A subclass of `Dict` or `Queue` whose type of items has changed takes `upgrade={1: function}`,
+    as a `Table` does, and names a field of its items as `"items.field"`.
 
     `Limits()` is the state machine, which a node gets in `machines=`. `Limits(node)` and `Limits(worker)` are handles,
     at which any thread may call the methods and read the tables. For asyncio, each command and read of a handle has a
@@ -50,10 +55,14 @@ class Replicated:
     """The stored tables of the state machine. All of the class's `Table`s share them."""
     _has_methods = True
     """Each command begins with the name of its method, so that a request id answers for no other."""
+    __upgrades__: ClassVar[Upgrades] = {}
+    """The `upgrade=` of the class. A subclass inherits it, as it does that of a table."""
     _definition: ClassVar[Definition]
     _context: Context
 
-    def __init_subclass__(cls, *, name: str | None = None, version: int = 1) -> None:
+    def __init_subclass__(
+        cls, *, name: str | None = None, version: int = 1, dropped: Sequence[str] = (), upgrade: Upgrades | None = None
+    ) -> None:
         super().__init_subclass__()
         # If the class is defined in a function, its annotations may use that function's names. Keep these.
         frame = inspect.currentframe()
@@ -61,8 +70,10 @@ class Replicated:
             frame = frame.f_back
         if frame is not None and frame.f_locals is not frame.f_globals:
             cls.__local_names__ = {**frame.f_locals}  # type: ignore[attr-defined]
+        if upgrade is not None:
+            cls.__upgrades__ = upgrade
         if name is not None:
-            cls._definition = Definition(cls, Replicated, name, version)
+            cls._definition = Definition(cls, Replicated, name, version, dropped, cls.__upgrades__)
             cls.name = name
             cls.schema = version
 

@@ -49,11 +49,15 @@ class Table(Generic[K, V]):
     """
 
     @overload
-    def __init__(self: Table[Any, T], value: type[T], *, upgrade: Upgrades = ..., max_bytes: int = ...) -> None: ...
+    def __init__(
+        self: Table[Any, T], value: type[T], *, upgrade: Upgrades = ..., max_bytes: int = ..., stored_as: str = ...
+    ) -> None: ...
     @overload
-    def __init__(self, value: type[V], *, key: type[K], upgrade: Upgrades = ..., max_bytes: int = ...) -> None: ...
+    def __init__(
+        self, value: type[V], *, key: type[K], upgrade: Upgrades = ..., max_bytes: int = ..., stored_as: str = ...
+    ) -> None: ...
     @overload
-    def __init__(self, *, upgrade: Upgrades = ..., max_bytes: int = ...) -> None: ...
+    def __init__(self, *, upgrade: Upgrades = ..., max_bytes: int = ..., stored_as: str = ...) -> None: ...
     def __init__(
         self,
         value: Any = ...,
@@ -61,6 +65,7 @@ class Table(Generic[K, V]):
         key: Any = Any,
         upgrade: Upgrades | None = None,
         max_bytes: int = limits.OBJECT_ROW_BYTES,
+        stored_as: str | None = None,
     ) -> None:
         """Declare the table. Its types are checked when the class is defined.
 
@@ -71,12 +76,15 @@ class Table(Generic[K, V]):
                 function gets an old value, in the type with which its parameter is annotated, and returns the value in
                 the next type. Old rows go through these functions whenever they are read.
             max_bytes: The largest size of a packed value. It is never more than 256 KiB.
+            stored_as: The table's name in the cluster, if that is not the attribute's. A renamed table keeps its rows
+                by giving its first name here, for good.
         """
         self._name = ""
         self._key = key
         self._value = value
         self._upgrades = upgrade or {}
         self._max_bytes = max_bytes
+        self._stored_as = stored_as
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name

@@ -37,14 +37,25 @@ class TableType:
     """The types of one table. Its conversions raise `Rejected` for a key or value that does not have them."""
 
     def __init__(
-        self, name: str, version: int, key: Any, value: Any, upgrades: Upgrades, max_bytes: int, scope: Scope
+        self,
+        name: str,
+        version: int,
+        key: Any,
+        value: Any,
+        upgrades: Upgrades,
+        max_bytes: int,
+        scope: Scope,
+        label: str,
     ) -> None:
         """Find the encodings for the arguments of a `Table`, in this `version` of its class.
+
+        `name` is the one under which the table is stored. `label` stands for the table in the paths of `dropped=`.
 
         Raises:
             Mismatch: A type cannot be encoded, or an upgrade is invalid.
         """
         self.name = name
+        self.label = label
         self.prefix = table_prefix(name)
         self._version = version
         self._key = encoding_of(key, scope)
@@ -65,16 +76,14 @@ class TableType:
         self.text = f"Table[{self._key.text}, {self._value.text}] of {self._max_bytes} bytes{history}"
         """The table's types as the catalog stores and compares them."""
 
-    def check_successor_of(self, old: TableType) -> None:
-        """Raise `Rejected` unless this table can read the rows of `old`, the same table in the former class.
+    @property
+    def key(self) -> Encoding:
+        """The encoding that checks the keys."""
+        return self._key
 
-        A node checks this when it opens, because a migration cannot be undone.
-        """
-        reader = next((each.old for each in self._upgrades if old._version <= each.last_version), self._value)
-        if not reader.can_read(old._value):
-            stored = f"the rows of {self.name} are {old._value.text} in version {old._version}"
-            remedy = f"give the table upgrade={{{old._version}: function}} that takes the old type"
-            raise self._rejected(f"{stored}, and would be read as {reader.text}", remedy)
+    def reader_of(self, version: int) -> Encoding:
+        """Return the encoding that decodes the rows which this version of the class has written, before any upgrade."""
+        return next((each.old for each in self._upgrades if version <= each.last_version), self._value)
 
     def to_key(self, key: object) -> bytes:
         """Return the stored key, which begins with the table's prefix."""

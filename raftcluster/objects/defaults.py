@@ -1,0 +1,75 @@
+"""Finds the fields of a dataclass whose default may differ between calls or hosts, as with `default_factory=uuid4`.
+
+Calling a factory twice would not show that `date.today` varies. So a factory counts as constant only if everything that
+it names is known to be, and it is never called here.
+
+This module is pure: it uses no clock and does no input or output.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import dis
+import enum
+import inspect
+import types
+import typing
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+_CONSTANTS: Final = (
+    *(bool, int, float, str, bytes, list, tuple, set, frozenset, dict),
+    *(collections.OrderedDict, collections.Counter, collections.defaultdict),
+    *(date, datetime, timedelta, UTC, Decimal, UUID),
+)
+"""These give equal values for equal arguments. Their attributes, such as `datetime.now`, need not."""
+
+
+def varying_fields(kind: Any) -> frozenset[str]:
+    """Return the names of the record's fields whose `default_factory` is not known to give the same value always."""
+    return frozenset(name for name, factory in _factories(kind).items() if not _is_constant(factory, ()))
+
+
+def _factories(kind: Any) -> dict[str, Any]:
+    """Return the factories of a dataclass by the names of their fields. Other records have none."""
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return {each.name: each.default_factory for each in fields if each.default_factory is not dataclasses.MISSING}
+
+
+def _is_constant(factory: Any, callers: tuple[Any, ...]) -> bool:
+    """Return whether the factory is known to give the same value always. `callers` have named it, directly or not."""
+    factory = typing.get_origin(factory) or factory
+    if any(factory is each for each in _CONSTANTS) or isinstance(factory, enum.EnumType):
+        return True
+    if any(factory is each for each in callers):
+        return False
+    if isinstance(factory, type) and (dataclasses.is_dataclass(factory) or hasattr(factory, "_fields")):
+        if hasattr(factory, "__post_init__"):
+            return False
+        return all(_is_constant(each, (*callers, factory)) for each in _factories(factory).values())
+    return inspect.isfunction(factory) and _names_only_constants(factory, callers)
+
+
+def _names_only_constants(function: types.FunctionType, callers: tuple[Any, ...]) -> bool:
+    """Return whether a function such as `lambda: [Role.USER]` uses only literals, members of enums and constants."""
+    code = function.__code__
+    if function.__defaults__ or function.__kwdefaults__ or any(map(inspect.iscode, code.co_consts)):
+        return False
+    try:
+        enclosed = [cell.cell_contents for cell in function.__closure__ or ()]
+    except ValueError:  # The enclosing function has not set the variable yet.
+        return False
+    names = {**function.__builtins__, **function.__globals__, **dict(zip(code.co_freevars, enclosed, strict=True))}
+    named = None
+    for step in dis.get_instructions(code):
+        if step.opname in ("LOAD_GLOBAL", "LOAD_DEREF"):
+            named = names.get(step.argval)
+            if not _is_constant(named, (*callers, function)):
+                return False
+        elif step.opcode in dis.hasname:  # The step imports a module, or uses an attribute of what was named before.
+            if not isinstance(named, enum.EnumType) or step.argval not in named.__members__:
+                return False
+    return True

@@ -1,0 +1,156 @@
+"""Refuses a next version of a replicated class that would lose stored data without saying so, or could not read it.
+
+A node checks this when it opens, because the change cannot be undone. The checks change nothing that is replicated.
+
+This module is pure: it uses no clock and does no input or output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from raftcluster.errors import Rejected
+from raftcluster.internal import limits
+from raftcluster.machine import ReadTables
+from raftcluster.objects.catalog import Catalog, Signatures
+from raftcluster.objects.definition import Definition
+from raftcluster.objects.encoding import ANY
+from raftcluster.objects.keys import END
+from raftcluster.objects.rows import HEAD, ROWS, table_prefix
+from raftcluster.objects.table_type import TableType
+from raftcluster.objects.type_changes import Fault, faults, table_types
+
+
+def check_readable(old: Definition, new: Definition) -> None:
+    """Raise `Rejected` if the new class of a migration cannot decode values of the old one, whatever is stored."""
+    tables = _by_stored_name(new)
+    for name, signature in _table_signatures(old.signatures).items():
+        if name in tables:
+            _, value = table_types(signature)
+            for fault in faults(value, tables[name].reader_of(old.version)):
+                if fault.kind == "unreadable":
+                    raise _unreadable(tables[name], old.version, value, fault)
+
+
+def check_lossless(old: Definition, new: Definition) -> None:
+    """Raise `Rejected` if the new class would misread what the old one can store, or lose it without saying so."""
+    for name, signature in _table_signatures(old.signatures).items():
+        for error in _losses(new, name, signature, old.version) + _misreadings(new, name, signature, old.version):
+            raise error
+
+
+def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables) -> None:
+    """Check the latest version of a class against the earlier ones, unless it has run on this data already.
+
+    So a cluster that has migrated opens as before, and so does a host that joins it without any data.
+
+    Args:
+        versions: The program's definitions of one object by version. A migration has two.
+        node: The id of this node.
+        tables: The object's stored tables.
+
+    Raises:
+        Rejected: The latest version would lose data without saying so, or could not read it.
+    """
+    new = versions[max(versions)]
+    catalog = Catalog.read(tables)
+    if new.version in catalog.enabled or catalog.announced.get(node, {}).get(new.version) == new.signatures:
+        return
+    known = catalog.enabled or {version: each for own in catalog.announced.values() for version, each in own.items()}
+    earlier = {version: signatures for version, signatures in known.items() if version < new.version}
+    if not earlier:
+        return
+    if len(versions) > 1:  # The old class still runs, so what is empty now may have rows when the new one takes over.
+        check_lossless(versions[min(versions)], new)
+    for version, signatures in sorted(earlier.items()):
+        for name, signature in _table_signatures(signatures).items():
+            # What versions before the last one had in addition was given up when that one took over.
+            losses = _losses(new, name, signature, version) if version == max(earlier) else []
+            if losses and any(_versions_of_rows(tables, name)):
+                raise losses[0]
+            misreadings = _misreadings(new, name, signature, version)
+            if misreadings and version in _versions_of_rows(tables, name):
+                raise misreadings[0]
+
+
+def _losses(new: Definition, name: str, signature: str, version: int) -> list[Rejected]:
+    """Return an error for the old table, or for each of its fields, that `new` lacks and does not list as dropped."""
+    table = _by_stored_name(new).get(name)
+    if table is None:
+        if name in new.dropped:
+            return []
+        text = f"version {new.version} of {new.name} lacks the table {name} of version {version}"
+        rename = f'give the renamed table stored_as="{name}"'
+        return [_lost(new, text, name, rename)]
+    errors = []
+    _, value = table_types(signature)
+    for fault in faults(value, table.reader_of(version)):
+        path = ".".join((table.label, *fault.fields))
+        if fault.kind == "dropped" and path not in new.dropped:
+            text = f"version {new.version} of {new.name} lacks the field {path} of version {version}"
+            rename = f'give the renamed field the type Annotated[..., StoredAs("{fault.fields[-1]}")]'
+            errors.append(_lost(new, text, path, rename))
+    return errors
+
+
+def _misreadings(new: Definition, name: str, signature: str, version: int) -> list[Rejected]:
+    """Return an error for each way in which `new` would read rows of this old table wrongly, or not at all."""
+    table = _by_stored_name(new).get(name)
+    if table is None:
+        return []
+    key, value = table_types(signature)
+    errors = []
+    if table.key is not ANY and faults(key, table.key):
+        text = f"the keys of {new.name}.{name} are {key} in version {version}, and would be {table.key.text}"
+        remedy = (
+            "keep the type of the keys, and copy the rows to a new table or object in commands; or begin with an "
+            f'empty table: declare it with stored_as="{name}{new.version}", and give the class dropped=["{name}"]'
+        )
+        errors.append(Rejected(text, subject=name, remedy=remedy))
+    for fault in faults(value, table.reader_of(version)):
+        if fault.kind == "unreadable":
+            errors.append(_unreadable(table, version, value, fault))
+        elif fault.kind == "varying":
+            path = ".".join((table.label, *fault.fields))
+            text = f"the default_factory of the new field {path} may give each read of a row of version {version} "
+            remedy = f"{_upgrade_remedy(table, version)} and computes the field from it, or give it a constant default"
+            errors.append(Rejected(text + "another value", subject=path, remedy=remedy))
+    return errors
+
+
+def _lost(new: Definition, text: str, path: str, rename: str) -> Rejected:
+    remedy = f'to keep the data, {rename}; to give it up, give the class {new.kind.__name__} dropped=["{path}"]'
+    return Rejected(f"{text}, whose data would be lost", subject=path, remedy=remedy)
+
+
+def _unreadable(table: TableType, version: int, old: str, fault: Fault) -> Rejected:
+    stored = f"the rows of {table.label} are {old} in version {version}"
+    text = f"{stored}, and would be read as {table.reader_of(version).text}"
+    if fault.fields:
+        text += f", where {'.'.join(fault.fields)} does not fit"
+    return Rejected(text, subject=table.label, remedy=_upgrade_remedy(table, version))
+
+
+def _upgrade_remedy(table: TableType, version: int) -> str:
+    owner = "table" if table.label == table.name else "class"
+    return f"give the {owner} upgrade={{{version}: function}} that takes the old type"
+
+
+def _by_stored_name(definition: Definition) -> dict[str, TableType]:
+    return {table.name: table for table in definition.tables.values()}
+
+
+def _table_signatures(signatures: Signatures) -> Signatures:
+    return {name: text for name, text in signatures.items() if text.startswith("Table[")}
+
+
+def _versions_of_rows(tables: ReadTables, name: str) -> Iterator[int]:
+    """Yield the version of the class that has written each row of a table."""
+    start = table_prefix(name)
+    stop = start + END
+    while rows := tables.scan(ROWS, start, stop, limits.SCAN_ROWS):
+        for _, row in rows:
+            _, version, _ = HEAD.unpack_from(row)
+            yield version
+        last_key, _ = rows[-1]
+        start = last_key + b"\0"

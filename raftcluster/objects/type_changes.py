@@ -1,0 +1,143 @@
+"""Compares the type with which values were stored with the type that is to read them, at any depth.
+
+The old type is given as its `Encoding.text`. The catalog keeps that text, so the program need not have the old class.
+
+This module is pure: it uses no clock and does no input or output.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, Literal, NamedTuple
+
+from raftcluster.objects.encoding import ANY, Encoding
+
+_QUOTED: Final = r"""b?'(?:[^'\\]|\\.)*'|b?"(?:[^"\\]|\\.)*\""""
+_LITERALS: Final = {
+    "None": "None",
+    "bool": "True|False",
+    "int": r"-?\d+",
+    "float": r"-?\d+(\.\d+)?e[-+]\d+|-?\d+\.\d+",
+    "str": "['\"].*",
+    "bytes": "b['\"].*",
+}
+"""Maps each scalar type to the pattern of its literals."""
+_READERS: Final = {
+    "list": ("list", "tuple"),
+    "tuple": ("list", "tuple"),
+    "set": ("list", "tuple", "set", "frozenset"),
+    "frozenset": ("list", "tuple", "set", "frozenset"),
+}
+"""Maps each kind of collection to those that keep all of its items. A set would lose order and repetitions."""
+
+
+class Fault(NamedTuple):
+    """One place at which the new type does not give back what the old one has stored."""
+
+    kind: Literal["unreadable", "dropped", "varying"]
+    """Whether a value cannot be decoded, a stored field is left out, or a new field has no constant default."""
+    fields: tuple[str, ...] = ()
+    """The stored names of the fields that lead to the place. Collections, dicts and unions add no name."""
+
+
+def faults(old: str, new: Encoding) -> list[Fault]:
+    """Return the faults of reading with `new` what the type `old` has stored. A harmless change has none."""
+    if old == new.text:
+        return []
+    return [fault for option in _split(old, " | ") for fault in _faults_of_option(option, new)]
+
+
+def table_types(signature: str) -> tuple[str, str]:
+    """Return the texts of the types of keys and values, from a table's `TableType.text`."""
+    table = _split(signature, " of ")[0]
+    key, *value = _split(table.removeprefix("Table[").removesuffix("]"), ", ")
+    return key, ", ".join(value)
+
+
+def _faults_of_option(old: str, new: Encoding) -> list[Fault]:
+    """Compare a type that is no union with that option of `new` which reads it best."""
+    found = [_compare(old, option) for option in _options(new)]
+    return min(found, key=lambda each: (Fault("unreadable") in each, len(each)))
+
+
+def _options(encoding: Encoding) -> list[Encoding]:
+    """Return the members of a union, or else the type itself."""
+    if encoding.form != "union":
+        return [encoding]
+    return [option for part in encoding.parts for option in _options(part)]
+
+
+def _compare(old: str, new: Encoding) -> list[Fault]:
+    """Compare two types that are no unions, except that `new` may be a literal with several choices."""
+    if old in _split(new.text, " | ") or _is_scalar_of(old, new):
+        return []
+    if old.startswith("{") and new.fields is not None:
+        return list(_faults_of_record(old, new))
+    if new.form == "tagged":
+        old_tag, _, old_inner = old.partition(" ")
+        if new.text.startswith(f"{old_tag} "):
+            return faults(old_inner, new.parts[0])
+    elif match := re.fullmatch(r"(\w+)[\[(](.*)[\])]", old):
+        kind = match[1]
+        arguments = _split(match[2], ", ")
+        if kind in ("enum", "flags") and new.text.startswith(f"{kind}("):
+            members = _split(new.text.removeprefix(f"{kind}(").removesuffix(")"), ", ")
+            if set(arguments) <= set(members):
+                return []
+        elif readers := _readers_of_items(kind, arguments, new):
+            return [fault for text, reader in zip(arguments, readers, strict=False) for fault in faults(text, reader)]
+    return [Fault("unreadable")]
+
+
+def _is_scalar_of(old: str, new: Encoding) -> bool:
+    """Return whether `old` is a scalar or a literal whose values `new` gives back as they are."""
+    if new is ANY:
+        return old in _LITERALS or any(re.fullmatch(pattern, old) for pattern in _LITERALS.values())
+    return new.text in _LITERALS and re.fullmatch(_LITERALS[new.text], old) is not None
+
+
+def _readers_of_items(kind: str, arguments: list[str], new: Encoding) -> tuple[Encoding, ...]:
+    """Return the encodings with which `new` reads the arguments of an old container, or none if it cannot read it."""
+    if kind == "dict":
+        return new.parts if new.form == "dict" else ()
+    is_fixed = kind == "tuple" and arguments[-1] != "..."
+    if new.form == "fixed tuple":
+        return new.parts if is_fixed and len(arguments) == len(new.parts) else ()
+    if new.form in _READERS.get(kind, ()):
+        return new.parts * (len(arguments) if is_fixed else 1)
+    return ()
+
+
+def _faults_of_record(old: str, new: Encoding) -> Iterator[Fault]:
+    new_fields = new.fields or {}
+    pairs = (each.partition(": ") for each in _split(old[1:-1], ", ") if each)
+    old_fields = {name: text for name, _, text in pairs}
+    for name, text in old_fields.items():
+        if name not in new_fields:
+            yield Fault("dropped", (name,))
+            continue
+        for fault in faults(text, new_fields[name]):
+            yield Fault(fault.kind, (name, *fault.fields))
+    for name in sorted(new_fields.keys() - old_fields.keys()):
+        if name in new.required:
+            yield Fault("unreadable", (name,))
+        elif name in new.varying:
+            yield Fault("varying", (name,))
+
+
+def _split(text: str, separator: str) -> list[str]:
+    """Split the text at each separator that is outside brackets and quotes."""
+    parts = []
+    start = 0
+    depth = 0
+    for match in re.finditer(rf"{_QUOTED}|[\[({{}})\]]|{re.escape(separator)}", text):
+        token = match[0]
+        if token in ("[", "(", "{"):
+            depth += 1
+        elif token in ("]", ")", "}"):
+            depth -= 1
+        elif token == separator and depth == 0:
+            parts.append(text[start : match.start()])
+            start = match.end()
+    return [*parts, text[start:]]
