@@ -98,6 +98,7 @@ def test_the_snippets_run_from_top_to_bottom(
             run(source)
     objects = [each for each in names.values() if isinstance(each, type) and issubclass(each, Replicated)]
     others = [each for each in objects if each.__module__ == "guide" and not each.__name__.startswith("Limits")]
+    others = [each for each in others if each.schema == 1]
     with Cluster(1, names["Limits"], *others) as cluster:
         node = names["node"] = cluster[0]
         for source in SNIPPETS:
@@ -130,7 +131,10 @@ def test_the_snippets_run_from_top_to_bottom(
         assert list(journal.lines.values(start=1)) == ["b", "d"]
 
         cluster.stop(0)
-        cluster.start(0, *names["machines"], *others)
+        changed = [raftcluster.Migration(old=names[name](), new=names[f"{name}2"]()) for name in ("Users", "Jobs")]
+        unchanged = [each for each in others if each.name not in ("users", "jobs")]
+        cluster.start(0, *names["machines"], *changed, *unchanged)
         eventually(lambda: cluster[0].schemas()["limits"] == 2)
         assert names["Limits2"](cluster[0]).take("ben", 5) == 85
+        assert names["Users2"](cluster[0])["anna"] == names["User2"](limit=100)
         assert names["Limits2"](cluster[0]).sent["ben"] == names["Usage"](15, messages=2)
