@@ -229,7 +229,7 @@ class Set(_Container[K, None]):
 
         class Blocked(Set[str], name="blocked"): ...
 
-    An item is a text, a number, or a tuple of these.
+    The items may have any type that the keys of a `Table` may have.
     """
 
     @checked_by(_check_ttl)

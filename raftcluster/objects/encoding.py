@@ -74,6 +74,8 @@ class Encoding(NamedTuple):
     """What holds the `parts`: "union", "tagged", "dict", "fixed tuple", or the name of a collection such as "list"."""
     parts: tuple[Encoding, ...] = ()
     """The encodings of a container's items, or of a union's members."""
+    kind: Any = None
+    """The class of a single value that is converted to a plain one, such as `UUID` or an enum. Otherwise it is None."""
 
 
 class Scope(NamedTuple):
@@ -219,7 +221,7 @@ def _converted(kind: type, to_plain: Callable[[Any], Value], from_plain: Callabl
         except (TypeError, ValueError, ArithmeticError, LookupError):
             raise _mismatch(value, kind.__name__) from None
 
-    return Encoding(kind.__name__, encode, decode)
+    return Encoding(kind.__name__, encode, decode, kind=kind)
 
 
 ANY: Final = Encoding("Any", _to_plain_copy, lambda value: value)

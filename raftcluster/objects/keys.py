@@ -2,6 +2,10 @@
 
     number   "n", the nearest float in 8 sortable bytes, and the distance to that float in 2 bytes
     text     "s" and its UTF-8; inside a tuple each 0x00 is followed by 0xff, and a lone 0x00 ends the text
+    bytes    "b" and the bytes; inside a tuple they are escaped and ended like a text
+    UUID     "u" and its 16 bytes
+    date     "d" and the number of its day in 4 bytes
+    datetime "l" and the microseconds since the year 1 in 8 bytes; with a time zone "z", and the same in UTC
     tuple    "t" and its items
 
 Ints and floats share one order. The distance tells large ints apart that have the same nearest float.
@@ -13,13 +17,19 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Callable
+from datetime import UTC, date, datetime, timedelta
 from struct import Struct
 from typing import Any, Final
+from uuid import UUID
 
 from raftcluster.objects.encoding import Mismatch
 
 END: Final = b"\xff"
-"""`prefix + END` sorts after all keys with that prefix, because 0xff begins no item and does not occur in UTF-8."""
+"""`prefix + END` sorts after all keys with that prefix, because 0xff begins no item and does not occur in UTF-8.
+
+A key that is only bytes may contain 0xff, and needs `end_of_prefix`.
+"""
 
 _FLOAT: Final = Struct(">d")
 _NUMBER: Final = Struct(">QH")
@@ -28,34 +38,88 @@ _ALL_BITS: Final = (1 << 64) - 1
 _LARGEST_INT: Final = (1 << 64) - 1
 _DISTANCE_OFFSET: Final = 1 << 15
 """This is added to a distance, so that a negative one is stored without a sign and sorts first."""
-_ITEM: Final = re.compile(rb"n.{10}|s(?:[^\0]|\0\xff)*\0", re.DOTALL)
+_MICROSECOND: Final = timedelta(microseconds=1)
+_FIRST_INSTANT: Final = datetime.min.replace(tzinfo=UTC)
+_FIRST_WALL_TIME: Final = _FIRST_INSTANT.replace(tzinfo=None)
+_ALL_TIME: Final = datetime.max.replace(tzinfo=UTC) - _FIRST_INSTANT
+_ITEM: Final = re.compile(rb"n.{10}|[sb](?:[^\0]|\0\xff)*\0|u.{16}|d.{4}|[lz].{8}", re.DOTALL)
 
 
 def encode_key(key: object) -> bytes:
-    """Return the key as bytes. Raises `Mismatch` for anything but a text, a number or a tuple of these."""
+    """Return a key of any of the types above as bytes. Raises `Mismatch` for another."""
+    return b"b" + key if isinstance(key, bytes) else _encode(key, _encode_item)
+
+
+def encode_basic_key(key: object) -> bytes:
+    """Do the same as `encode_key`, but raise `Mismatch` for anything but a text, a number or a tuple of these."""
+    return _encode(key, _encode_basic_item)
+
+
+def decode_key(encoded: bytes) -> Any:
+    """Return the key that `encode_key` has encoded.
+
+    A whole number comes back as an int, even if it was a float. A datetime with a time zone comes back in UTC.
+    """
+    if encoded.startswith(b"s"):
+        return encoded[1:].decode()
+    if encoded.startswith(b"b"):
+        return encoded[1:]
+    if encoded.startswith(b"t"):
+        return tuple(map(_decode_item, _ITEM.findall(encoded, 1)))
+    return _decode_item(encoded)
+
+
+def end_of_prefix(encoded: bytes) -> bytes:
+    """Return the first bytes that sort after all which begin with this encoded key."""
+    kept = encoded.rstrip(b"\xff")
+    return kept[:-1] + bytes([kept[-1] + 1])
+
+
+def _encode(key: object, encode_item: Callable[[object], bytes]) -> bytes:
     try:
         if isinstance(key, str):
             return b"s" + key.encode()
         if isinstance(key, tuple | list):
-            return b"t" + b"".join(map(_encode_item, key))
-        return _encode_item(key)
+            return b"t" + b"".join(map(encode_item, key))
+        return encode_item(key)
     except UnicodeEncodeError:
         raise Mismatch("a str with surrogates") from None
 
 
-def decode_key(encoded: bytes) -> Any:
-    """Return the key that `encode_key` has encoded. A whole number comes back as an int, even if it was a float."""
-    if encoded.startswith(b"s"):
-        return encoded[1:].decode()
-    if encoded.startswith(b"n"):
-        return _decode_item(encoded)
-    return tuple(map(_decode_item, _ITEM.findall(encoded, 1)))
-
-
 def _encode_item(item: object) -> bytes:
+    """Encode an item of a tuple, or a whole key whose type has a fixed size."""
+    if isinstance(item, bytes):
+        return b"b" + _escape(item)
+    if isinstance(item, UUID):
+        return b"u" + item.bytes
+    if isinstance(item, datetime):
+        return _encode_datetime(item)
+    if isinstance(item, date):
+        return b"d" + item.toordinal().to_bytes(4)
+    return _encode_basic_item(item)
+
+
+def _encode_datetime(moment: datetime) -> bytes:
+    if moment.utcoffset() is None:
+        return b"l" + ((moment - _FIRST_WALL_TIME) // _MICROSECOND).to_bytes(8)
+    elapsed = moment - _FIRST_INSTANT
+    if not timedelta() <= elapsed <= _ALL_TIME:
+        raise Mismatch("a datetime that in UTC is outside the years 1 to 9999")
+    return b"z" + (elapsed // _MICROSECOND).to_bytes(8)
+
+
+def _escape(content: bytes) -> bytes:
+    return content.replace(b"\0", b"\0\xff") + b"\0"
+
+
+def _unescape(escaped: bytes) -> bytes:
+    return escaped[:-1].replace(b"\0\xff", b"\0")
+
+
+def _encode_basic_item(item: object) -> bytes:
     """Encode a number, or a text inside a tuple."""
     if isinstance(item, str):
-        return b"s" + item.encode().replace(b"\0", b"\0\xff") + b"\0"
+        return b"s" + _escape(item.encode())
     if not isinstance(item, int | float):
         raise Mismatch(f"{type(item).__name__} where a text, a number or a tuple of these is expected")
     if abs(item) > _LARGEST_INT if isinstance(item, int) else math.isnan(item):
@@ -68,10 +132,29 @@ def _encode_item(item: object) -> bytes:
     return b"n" + _NUMBER.pack(sortable, _DISTANCE_OFFSET + distance)
 
 
-def _decode_item(item: bytes) -> str | float:
-    if item.startswith(b"s"):
-        return item[1:-1].replace(b"\0\xff", b"\0").decode()
-    sortable, stored_distance = _NUMBER.unpack_from(item, 1)
+def _decode_item(item: bytes) -> object:
+    content = item[1:]
+    match item[:1]:
+        case b"n":
+            return _decode_number(content)
+        case b"s":
+            return _unescape(content).decode()
+        case b"b":
+            return _unescape(content)
+        case b"u":
+            return UUID(bytes=content)
+        case b"d":
+            return date.fromordinal(int.from_bytes(content))
+        case b"l":
+            return _FIRST_WALL_TIME + int.from_bytes(content) * _MICROSECOND
+        case b"z":
+            return _FIRST_INSTANT + int.from_bytes(content) * _MICROSECOND
+        case _:
+            raise ValueError("no key of a table")
+
+
+def _decode_number(content: bytes) -> float:
+    sortable, stored_distance = _NUMBER.unpack(content)
     bits = sortable ^ (_SIGN_BIT if sortable & _SIGN_BIT else _ALL_BITS)
     nearest: float = _FLOAT.unpack(bits.to_bytes(8))[0]
     if nearest.is_integer() and abs(nearest) <= _LARGEST_INT + 1:

@@ -15,6 +15,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.objects.catalog import Catalog, Signatures
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.encoding import ANY
+from raftcluster.objects.key_type import is_basic
 from raftcluster.objects.keys import END
 from raftcluster.objects.rows import HEAD, ROWS, table_prefix
 from raftcluster.objects.table_type import TableType
@@ -93,6 +94,13 @@ def _losses(new: Definition, name: str, signature: str, version: int) -> list[Re
     return errors
 
 
+def _can_read_keys(old: str, table: TableType) -> bool:
+    """Return whether the table takes all keys of the type with the text `old`, and stores them in the same bytes."""
+    if is_basic(table.key.text) and not is_basic(old):
+        return False
+    return table.key is ANY or not faults(old, table.key)
+
+
 def _misreadings(new: Definition, name: str, signature: str, version: int) -> list[Rejected]:
     """Return an error for each way in which `new` would read rows of this old table wrongly, or not at all."""
     table = _by_stored_name(new).get(name)
@@ -100,7 +108,7 @@ def _misreadings(new: Definition, name: str, signature: str, version: int) -> li
         return []
     key, value = table_types(signature)
     errors = []
-    if table.key is not ANY and faults(key, table.key):
+    if not _can_read_keys(key, table):
         text = f"the keys of {new.name}.{name} are {key} in version {version}, and would be {table.key.text}"
         remedy = (
             "keep the type of the keys, and copy the rows to a new table or object in commands; or begin with an "

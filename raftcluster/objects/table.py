@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
+from datetime import date
+from enum import Enum
 from typing import Any, Final, Generic, Self, TypeVar, overload
+from uuid import UUID
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.objects.context import Context
-from raftcluster.objects.keys import decode_key
 from raftcluster.objects.rows import HEAD
 from raftcluster.objects.table_type import TableType, Upgrades
 from raftcluster.objects.twins import has_twin
@@ -18,7 +20,8 @@ from raftcluster.objects.watch import AsyncWatch, Selection, Watch
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
-Bound = str | float | tuple[str | float, ...] | None
+_KeyItem = str | float | bytes | UUID | date | Enum
+Bound = _KeyItem | tuple[_KeyItem, ...] | None
 """A key or the beginning of one, which limits a range of rows. None sets no limit."""
 
 _FIRST_PAGE_ROWS: Final = 4
@@ -71,7 +74,8 @@ class Table(Generic[K, V]):
 
         Args:
             value: The type of the values. Without it, both types are taken from the attribute's annotation.
-            key: The type of the keys: `str`, `int`, `float`, or a tuple of these.
+            key: The type of the keys: `str`, `int`, `float`, `bytes`, `UUID`, `datetime`, `date`, an enum, or a tuple
+                of these. Without it, the keys are texts, numbers, or tuples of these.
             upgrade: Maps each version of the class after which the type of the values has changed to a function. That
                 function gets an old value, in the type with which its parameter is annotated, and returns the value in
                 the next type. Old rows go through these functions whenever they are read.
@@ -140,8 +144,8 @@ class BoundTable(Generic[K, V]):
         and commands may be applied between two pages.
 
         Args:
-            prefix: Only keys that begin with it are included. It is the beginning of a text, or the first items of a
-                tuple.
+            prefix: Only keys that begin with it are included. It is the beginning of a text or of bytes, or the first
+                items of a tuple.
             start: Only keys from this one on are included.
             stop: Only keys before this one are included.
             reverse: The same rows come in the opposite order, beginning with the last. So `start` is still the lower
@@ -297,7 +301,7 @@ class BoundTable(Generic[K, V]):
             except Rejected as error:
                 raise self._explained(error) from None
             for key, row in rows:
-                yield decode_key(key[len(self._type.prefix) :]), row
+                yield self._type.from_key(key), row
             if position is None:
                 return
             first, end = (first, position) if reverse else (position, end)
@@ -317,7 +321,7 @@ class BoundTable(Generic[K, V]):
             except Rejected as error:
                 raise self._explained(error) from None
             for key, row in rows:
-                yield decode_key(key[len(self._type.prefix) :]), row
+                yield self._type.from_key(key), row
             if position is None:
                 return
             first, end = (first, position) if reverse else (position, end)

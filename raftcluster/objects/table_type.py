@@ -5,22 +5,19 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.objects.encoding import ANY, Encoding, Mismatch, Scope, encoding_of
+from raftcluster.objects.encoding import Encoding, Mismatch, Scope, encoding_of
+from raftcluster.objects.key_type import keys_of
 from raftcluster.objects.keys import END, encode_key
 from raftcluster.objects.rows import HEAD, KEY_BYTES, table_prefix
 
 Upgrades = Mapping[int, Callable[[Any], Any]]
 """Maps a version of the class to the function that converts its values to the next type."""
-
-_KEY_WORDS: Final = frozenset({"Any", "str", "int", "float", "tuple"})
-"""Only these words may occur in the text of a key's type."""
 
 
 class _Upgrade(NamedTuple):
@@ -58,10 +55,8 @@ class TableType:
         self.label = label
         self.prefix = table_prefix(name)
         self._version = version
-        self._key = encoding_of(key, scope)
+        self._keys = keys_of(encoding_of(key, scope))
         self._value = encoding_of(value, scope)
-        if not set(re.findall(r"\w+", self._key.text)) <= _KEY_WORDS:
-            raise Mismatch(f"a key cannot be {self._key.text}", "use str, int, float or a tuple of these")
         if not all(type(each) is int and 0 < each < version for each in upgrades):
             raise Mismatch(f"upgrade= names a version that is not below {version}", "raise version= of the class")
         self._upgrades = [
@@ -69,17 +64,17 @@ class TableType:
             for last_version, convert in sorted(upgrades.items())
         ]
         self._text_key_prefix = self.prefix + encode_key("")
-        self._longest_text_key = KEY_BYTES - len(self._text_key_prefix) if self._key.text in ("Any", "str") else -1
+        self._longest_text_key = KEY_BYTES - len(self._text_key_prefix) if self.key.text in ("Any", "str") else -1
         """An ASCII key of up to this length needs no further check. It is -1 if every key needs one."""
         self._max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         history = "".join(f", after version {each.last_version} from {each.old.text}" for each in self._upgrades)
-        self.text = f"Table[{self._key.text}, {self._value.text}] of {self._max_bytes} bytes{history}"
+        self.text = f"Table[{self.key.text}, {self._value.text}] of {self._max_bytes} bytes{history}"
         """The table's types as the catalog stores and compares them."""
 
     @property
     def key(self) -> Encoding:
         """The encoding that checks the keys."""
-        return self._key
+        return self._keys.encoding
 
     def reader_of(self, version: int) -> Encoding:
         """Return the encoding that decodes the rows which this version of the class has written, before any upgrade."""
@@ -90,9 +85,7 @@ class TableType:
         if type(key) is str and len(key) <= self._longest_text_key and key.isascii():
             return self._text_key_prefix + key.encode()
         try:
-            if self._key is not ANY:
-                self._key.encode(key)  # This only checks the type.
-            encoded = self.prefix + encode_key(key)
+            encoded = self.prefix + self._keys.encode(key)
         except Mismatch as error:
             raise self._rejected(f"a key of {self.name}: {error}", "pass a key of the table's type") from None
         if len(encoded) > KEY_BYTES:
@@ -100,18 +93,25 @@ class TableType:
             raise self._rejected(f"a key of {self.name} is longer than {most} bytes", "use a hash of it")
         return encoded
 
+    def from_key(self, stored: bytes) -> Any:
+        """Return the key for which `to_key` has returned `stored`."""
+        try:
+            return self._keys.decode(stored[len(self.prefix) :])
+        except Mismatch as error:
+            raise self._rejected(f"a stored key of {self.name}: {error}", "upgrade this program") from None
+
     def to_range(self, prefix: object, start: object, stop: object) -> tuple[bytes, bytes]:
         """Return the stored key at which a range begins, and the one before which it ends.
 
         The arguments are those of `BoundTable.items`. Each may be None, or only the beginning of a tuple.
         """
         try:
-            shared = b"" if prefix is None or prefix == "" else encode_key(prefix)
-            first = b"" if start is None else encode_key(start)
-            end = END if stop is None else encode_key(stop)
+            lowest, beyond = (b"", END) if prefix is None or prefix == "" else self._keys.range_of(prefix)
+            first = b"" if start is None else self._keys.encode_bound(start)
+            end = END if stop is None else self._keys.encode_bound(stop)
         except Mismatch as error:
             raise self._rejected(f"a bound in {self.name}: {error}", "pass a key, or its beginning") from None
-        return self.prefix + max(shared, first), self.prefix + min(shared + END, end)
+        return self.prefix + max(lowest, first), self.prefix + min(beyond, end)
 
     def to_row(self, value: object, expiry: int) -> bytes:
         """Return the stored row for a value. `expiry` is in milliseconds of cluster time, and 0 means never."""

@@ -8,7 +8,6 @@ from typing import Any, Generic, Self, TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.internal.aio import AsyncIteration, Iteration
-from raftcluster.objects.keys import decode_key
 from raftcluster.objects.table_type import TableType
 
 K = TypeVar("K")
@@ -47,7 +46,7 @@ class Selection:
             return None
         is_deleted = item["row"] is None
         value = None if is_deleted else self._type.from_row(item["row"])
-        return Change(item["number"], decode_key(item["key"]), value, is_deleted)
+        return Change(item["number"], self._type.from_key(stored_key), value, is_deleted)
 
 
 class Watch(Generic[K, V]):

@@ -223,7 +223,7 @@ def test_a_result_of_another_type_names_the_command():
         ("@read\n def f(self) -> 'Later': ...", "'Later' is not defined.*define or import it before"),
         ("@command\n def apply(self) -> None: ...", "apply: .*rename it"),
         ("rows = Table()", r"rows: its types are missing.*Table\(int\)"),
-        ("rows = Table(int, key=bytes)", "a key cannot be bytes"),
+        ("rows = Table(int, key=bool)", "a key cannot be bool"),
         ("rows = Table(int, upgrade={1: abs})", "raise version="),
         ("errors = (ValueError,)", "subclasses of Rejected"),
         ("errors = (type('Own', (Rejected,), {}),)", "Own has no code of its own"),

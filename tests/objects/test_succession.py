@@ -169,6 +169,21 @@ def test_keys_may_only_widen():
             migrate(version(1, int, key=old), version(2, int, key=new))
 
 
+def test_an_enum_in_a_key_may_gain_members_but_not_store_them_differently():
+    old = version(1, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2}), bytes])
+    migrate(old, version(2, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2, "NONE": 0}), bytes]))
+    renumbered = enum.IntEnum("Level", {"LOW": 2, "HIGH": 1})
+    by_name = enum.Enum("Level", {"LOW": 1, "HIGH": 2})
+    for key in (tuple[renumbered, bytes], tuple[by_name, bytes], Any):
+        with pytest.raises(Rejected, match=r"keys of rows\.rows are tuple\[enum\(HIGH=2, LOW=1\), bytes\]"):
+            migrate(old, version(2, int, key=key))
+
+
+def test_keys_of_bytes_need_their_declaration_in_the_next_version_too():
+    with pytest.raises(Rejected, match=r"keys of rows\.rows are bytes in version 1, and would be Any"):
+        migrate(version(1, int, key=bytes), version(2, int, key=Any))
+
+
 def test_a_set_with_other_items_begins_empty_only_by_a_word():
     class Names(Set[str], name="seen"): ...
 
