@@ -22,7 +22,8 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 `succession` refuses a next version of a class that would lose data, with `type_changes` and `defaults`.
 `upkeep` is a node's background work. `watch` has the iterators over changes, which read from a `change_cursor`, and
 `twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`, and
-`naming` makes several objects of one class.
+`naming` makes several objects of one class. `text_enums` keeps commands with a `StrEnum` equal to release 0.2 during
+an upgrade.
 """
 
 from raftcluster.internal.cursors import FellBehind

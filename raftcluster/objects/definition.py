@@ -40,6 +40,7 @@ from raftcluster.objects.methods import Attribute, Method, Signature
 from raftcluster.objects.rows import ObjectRows, table_prefix
 from raftcluster.objects.table import BoundTable, NoSuchKey, Table
 from raftcluster.objects.table_type import TableType, Upgrades
+from raftcluster.objects.text_enums import TEXT_ENUMS, TEXT_ENUMS_SIGNATURE, has_text_enum
 
 ANNOUNCE: Final = ".announce"
 WATCH: Final = ".watch"
@@ -92,7 +93,14 @@ class Definition:
     """
 
     def __init__(
-        self, kind: type, root: type, name: str, version: int, dropped: Sequence[str], upgrades: Upgrades
+        self,
+        kind: type,
+        root: type,
+        name: str,
+        version: int,
+        dropped: Sequence[str],
+        upgrades: Upgrades,
+        is_as_released: bool = False,
     ) -> None:
         """Check a class, and collect its members.
 
@@ -103,6 +111,7 @@ class Definition:
             version: The version of the class.
             dropped: The tables and fields of the former version whose data this one gives up.
             upgrades: The upgrades of the items of a ready-made object.
+            is_as_released: The definition fails to decode the enums that release 0.2 fails on. See `text_enums`.
 
         Raises:
             Rejected: The class cannot be replicated.
@@ -119,7 +128,7 @@ class Definition:
                 raise Mismatch(f"name={name!a} is invalid", "use up to 32 lower case letters, digits and underscores")
             if type(version) is not int or not 0 < version < 10**9:
                 raise Mismatch(f"version={version!a} is invalid", "count from 1")
-            for member in _members(kind, root):
+            for member in _members(kind, root, Scope(is_as_released=is_as_released)):
                 convert_field(member.name, self._add, member)
             self._check_tables()
             self.errors = _errors_by_code(kind)
@@ -131,6 +140,12 @@ class Definition:
             **dict(sorted((each.name, each.text) for each in self.tables.values())),
         }
         self._prepared = _Prepared(None, {}, {})
+        self._as_released: Definition | None = None
+        """This definition applies the commands until `TEXT_ENUMS` is enabled. Only a class that needs that has one."""
+        decoded = [encoding for each in (*commands.values(), *self.tables.values()) for encoding in each.decoded]
+        if not is_as_released and has_text_enum(decoded):
+            self.signatures[TEXT_ENUMS] = TEXT_ENUMS_SIGNATURE
+            self._as_released = Definition(kind, root, name, version, dropped, upgrades, is_as_released=True)
 
     def _add(self, member: _Member) -> None:
         """Record a method or a table. Raises `Mismatch` for an attribute that a replicated class must not have."""
@@ -191,6 +206,8 @@ class Definition:
             if name.startswith("."):
                 return self._apply_own_command(name, given, ObjectRows(tables, time))
             catalog = self.check(tables)
+            if self._as_released is not None and TEXT_ENUMS not in catalog.enabled.get(self.version, ()):
+                return self._as_released.apply(command, tables, time)
             prepared = self._prepare(catalog, tables)
             self._prepared = prepared
             method = self._usable_command(name, catalog)
@@ -307,14 +324,14 @@ class Definition:
         return self._run(name, method, arguments, {"_context": ReadFrame(tables, time)})
 
 
-def _members(kind: type, root: type) -> Iterator[_Member]:
+def _members(kind: type, root: type, outer: Scope) -> Iterator[_Member]:
     """Yield the attributes of `kind` and of its bases below `root`, without those that a subclass has replaced."""
-    scopes = {kind: Scope()}
+    scopes = {kind: outer}
     replaced: set[str] = set()
     for owner in kind.__mro__:
         if owner in root.__mro__ or owner is typing.Generic:
             continue
-        scope = scopes.get(owner, Scope())._replace(names=vars(owner).get("__local_names__", {}))
+        scope = scopes.get(owner, outer)._replace(names=vars(owner).get("__local_names__", {}))
         for base in vars(owner).get("__orig_bases__", ()):
             scopes.setdefault(typing.get_origin(base), scope.within(base))
         # Python 3.14 adds an attribute when the caller first reads the annotations, so this iterates over a copy.

@@ -87,6 +87,8 @@ class Scope(NamedTuple):
     """The encoding of the type that each type variable stands for."""
     records: tuple[type, ...] = ()
     """The records that enclose the annotation. They show whether a record contains itself."""
+    is_as_released: bool = False
+    """If this is True, some enums cannot be decoded, as in release 0.2. The module `text_enums` says why."""
 
     def hints(self, owner: Any) -> dict[str, Any]:
         """Return the evaluated annotations of a function or class. Raises `Mismatch` for an undefined name."""
@@ -127,7 +129,7 @@ def encoding_of(annotation: Any, scope: Scope) -> Encoding:
     if origin in (dict, abc.Mapping):
         return _mapping(*[encoding_of(each, scope) for each in arguments or (Any, Any)])
     if isinstance(origin, type) and issubclass(origin, enum.Enum):
-        return _enumeration(origin)
+        return _enumeration(origin, scope)
     if dataclasses.is_dataclass(origin) or typing.is_typeddict(origin) or hasattr(origin, "_fields"):
         return _record(origin, scope.within(annotation))
     raise Mismatch(f"{getattr(annotation, '__name__', annotation)} cannot be encoded", SUPPORTED)
@@ -249,12 +251,13 @@ _SIMPLE: Final[Mapping[Any, Encoding]] = {
 """All types whose encoding does not depend on arguments or members."""
 
 
-def _enumeration(kind: type[enum.Enum]) -> Encoding:
+def _enumeration(kind: type[enum.Enum], scope: Scope) -> Encoding:
     """Return the encoding of an enum. A member is stored by its name, and a combination of flags by its number."""
     if issubclass(kind, enum.Flag):
         encoding = _converted(kind, attrgetter("value"), kind)
         return encoding._replace(text=f"flags({', '.join(f'{each.name}={each.value}' for each in kind)})")
-    encoding = _converted(kind, attrgetter("name"), kind.__getitem__)
+    member_of = kind.__getitem__ if scope.is_as_released else dict(kind.__members__).__getitem__
+    encoding = _converted(kind, attrgetter("name"), member_of)
     return encoding._replace(text=f"enum({', '.join(sorted(kind.__members__))})")
 
 

@@ -202,6 +202,8 @@ class Signature:
             if each.default is not each.empty:
                 text += f" = {convert_field(each.name, encoding.encode, each.default)!a}"
             texts.append(text)
+        self.decoded = list(self._encodings.values())
+        """The types that a node decodes for a call."""
         self.result: Encoding = convert_field("the result", annotated_encoding, "return")
         self.text = f"({', '.join(texts)}) -> {self.result.text}"
         """The parameters and the result as the catalog stores and compares them."""

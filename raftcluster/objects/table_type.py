@@ -63,6 +63,8 @@ class TableType:
             _Upgrade(last_version, convert, _encoding_of_parameter(convert, scope))
             for last_version, convert in sorted(upgrades.items())
         ]
+        self.decoded = [self._value, *(each.old for each in self._upgrades)]
+        """The types in which rows are decoded."""
         self._text_key_prefix = self.prefix + encode_key("")
         self._longest_text_key = KEY_BYTES - len(self._text_key_prefix) if self.key.text in ("Any", "str") else -1
         """An ASCII key of up to this length needs no further check. It is -1 if every key needs one."""

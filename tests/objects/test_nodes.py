@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import os
 import queue
 import threading
+from datetime import UTC, datetime
 from itertools import islice
+from uuid import UUID
 
 import pytest
 
 import raftcluster
 from raftcluster import Node, Rejected, Worker, once
-from raftcluster.objects import Change, NoSuchKey, Replicated, Table, command, read
+from raftcluster.objects import Change, Dict, NoSuchKey, Replicated, Table, command, read
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
 from raftcluster.objects.rows import ROWS
 from raftcluster.storage.overlay import TableReader
@@ -67,13 +70,21 @@ class Stock(Replicated, name="stock"):
         return sum(self.shelves[shelf, place] for place in range(places)) / places
 
 
+class Way(enum.StrEnum):
+    IN = "in"
+    OUT = "out"
+
+
+class Moves(Dict[tuple[str, Way, datetime, UUID, bytes], Way], name="moves"): ...
+
+
 def stock(host):
     return Stock(host, deadline=PATIENT)
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster(3, Stock) as running:
+    with Cluster(3, Stock, Moves) as running:
         yield running
 
 
@@ -280,3 +291,10 @@ def test_a_watch_of_a_prefix_passes_over_other_keys(cluster, host, item):
         write()
         assert [each.key for each in islice(changes, 2)] == [(item, 0), (item, 1)]
     assert asyncio.run(watch_from_asyncio()) == [(item, 0), (item, 1)]
+
+
+def test_declared_keys_are_the_same_at_another_node(cluster, host, item):
+    keys = [(item, Way.IN, datetime(2026, month, 1, tzinfo=UTC), UUID(int=month), b"\0\xff") for month in (1, 2, 3)]
+    Moves(host, deadline=PATIENT).update(dict.fromkeys(keys, Way.OUT))
+    found = Moves(cluster[2], deadline=PATIENT).items((item, Way.IN), stop=keys[2][:3], reverse=True)
+    assert list(found) == [(keys[1], Way.OUT), (keys[0], Way.OUT)]
