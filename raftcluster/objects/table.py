@@ -15,7 +15,7 @@ from raftcluster.objects.context import Context
 from raftcluster.objects.rows import HEAD
 from raftcluster.objects.table_type import TableType, Upgrades
 from raftcluster.objects.twins import has_twin
-from raftcluster.objects.watch import AsyncWatch, Selection, Watch
+from raftcluster.objects.watch import AsyncWatch, WatchedKeys, Watch
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -216,8 +216,8 @@ class BoundTable(Generic[K, V]):
             Rejected: The call is in a command or read, the prefix has the wrong type, or the table's changes have not
                 reached the number `since`.
         """
-        selection = Selection(self._type, prefix)
-        return Watch(selection, self._context.follow(self._type.name, since))
+        watched = WatchedKeys(self._type, prefix)
+        return Watch(watched, self._context.follow(self._type.name, since))
 
     def __getitem__(self, key: K) -> V:
         row = self._context.get(self._type.to_key(key))
@@ -288,7 +288,7 @@ class BoundTable(Generic[K, V]):
 
     def awatch(self, since: int | None = None, *, prefix: Bound = None) -> AsyncWatch[K, V]:
         """Do the same as `watch`, for `async for`. The watch begins with `async with`, or else at its first step."""
-        return AsyncWatch(Selection(self._type, prefix), lambda: self._context.afollow(self._type.name, since))
+        return AsyncWatch(WatchedKeys(self._type, prefix), lambda: self._context.afollow(self._type.name, since))
 
     def _rows(self, prefix: Bound, start: Bound, stop: Bound, reverse: bool) -> Iterator[tuple[K, bytes]]:
         """Yield the decoded key and the stored row of each row in the range, fetching them in growing pages."""

@@ -28,10 +28,10 @@ class Change(Generic[K, V]):
     """True if the row was deleted, or was removed after its expiry."""
 
 
-class Selection:
-    """The changes of a table that a watch yields: those whose keys begin with a prefix.
+class WatchedKeys:
+    """The keys of a table whose changes a watch yields, which are those that begin with a prefix.
 
-    They are selected at the reader, and not in the node. So the stream of a worker always knows how far it has come,
+    Changes are selected at the reader, and not in the node. So the stream of a worker always knows how far it has come,
     and continues from there after a restart of the node, however long ago a key with the prefix has changed.
     """
 
@@ -59,8 +59,8 @@ class Watch(Generic[K, V]):
     gets `FellBehind`.
     """
 
-    def __init__(self, selection: Selection, items: Iteration[Value]) -> None:
-        self._selection = selection
+    def __init__(self, watched: WatchedKeys, items: Iteration[Value]) -> None:
+        self._watched = watched
         self._items = items
 
     def __iter__(self) -> Self:
@@ -68,7 +68,7 @@ class Watch(Generic[K, V]):
 
     def __next__(self) -> Change[K, V]:
         while True:
-            if change := self._selection.decode(next(self._items)):
+            if change := self._watched.decode(next(self._items)):
                 return change
 
     def __enter__(self) -> Self:
@@ -88,8 +88,8 @@ class AsyncWatch(Generic[K, V]):
     It begins to watch when its `async with` block is entered, or else at the first step of the iteration.
     """
 
-    def __init__(self, selection: Selection, begin: Callable[[], Awaitable[AsyncIteration[Value]]]) -> None:
-        self._selection = selection
+    def __init__(self, watched: WatchedKeys, begin: Callable[[], Awaitable[AsyncIteration[Value]]]) -> None:
+        self._watched = watched
         self._begin = begin
         self._items: AsyncIteration[Value] | None = None
         self._is_closed = False
@@ -100,7 +100,7 @@ class AsyncWatch(Generic[K, V]):
     async def __anext__(self) -> Change[K, V]:
         items = await self._begin_once()
         while True:
-            if change := self._selection.decode(await anext(items)):
+            if change := self._watched.decode(await anext(items)):
                 return change
 
     async def __aenter__(self) -> Self:
