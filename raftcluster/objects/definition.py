@@ -142,7 +142,8 @@ class Definition:
         self._prepared = _Prepared(None, {}, {})
         self._as_released: Definition | None = None
         """This definition applies the commands until `TEXT_ENUMS` is enabled. Only a class that needs that has one."""
-        decoded = [encoding for each in (*commands.values(), *self.tables.values()) for encoding in each.decoded]
+        decoded = [encoding for each in commands.values() for encoding in each.decoded]
+        decoded += [encoding for each in self.tables.values() for encoding in each.decoded]
         if not is_as_released and has_text_enum(decoded):
             self.signatures[TEXT_ENUMS] = TEXT_ENUMS_SIGNATURE
             self._as_released = Definition(kind, root, name, version, dropped, upgrades, is_as_released=True)

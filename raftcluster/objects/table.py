@@ -15,7 +15,7 @@ from raftcluster.objects.context import Context
 from raftcluster.objects.rows import HEAD
 from raftcluster.objects.table_type import TableType, Upgrades
 from raftcluster.objects.twins import has_twin
-from raftcluster.objects.watch import AsyncWatch, WatchedKeys, Watch
+from raftcluster.objects.watch import AsyncWatch, Watch, WatchedKeys
 
 K = TypeVar("K")
 V = TypeVar("V")

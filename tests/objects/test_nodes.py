@@ -234,9 +234,9 @@ def test_a_restored_backup_has_the_rows_and_takes_new_commands(cluster, item, tm
     cluster[0].backup(tmp_path / "backup")
     listen = ("127.0.0.1", free_ports(1)[0])
     raftcluster.restore(
-        tmp_path / "new", tmp_path / "backup", node="new", listen=listen, machines=[Later()], firewall=False
+        tmp_path / "new", tmp_path / "backup", node="new", listen=listen, machines=[Later(), Moves()], firewall=False
     )
-    with Node.open(tmp_path / "new", machines=[Later()], nameservers="none") as node:
+    with Node.open(tmp_path / "new", machines=[Later(), Moves()], nameservers="none") as node:
         restored = Later(node, deadline=PATIENT)
         assert dict(restored.counts.items()) == dict(stock(cluster[0]).counts.items())
         assert restored.counts.expires(item) == stock(cluster[0]).counts.expires(item)
