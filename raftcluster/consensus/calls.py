@@ -94,8 +94,8 @@ class Requests:
             and (all(ids) or not any(ids))
             and int(min(deadlines) / WHEEL_SECONDS) == int(max(deadlines) / WHEEL_SECONDS)
         ):
-            return [_submission_of(fields)]
-        return list(map(_submission_of, _groups(fields)))
+            return [submission_of(fields)]
+        return list(map(submission_of, _groups(fields)))
 
 
 def _groups(fields: list[Any]) -> list[list[Any]]:
@@ -117,7 +117,7 @@ def _groups(fields: list[Any]) -> list[list[Any]]:
     return list(groups.values())
 
 
-def _submission_of(fields: list[Any]) -> Submission:
+def submission_of(fields: list[Any]) -> Submission:
     """Return one submission for the fields of a group of requests. It has the latest of their deadlines."""
     commands = fields[_COMMAND::_FIELDS]
     ids = fields[_ID::_FIELDS]

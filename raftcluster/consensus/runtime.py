@@ -23,7 +23,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple, TypeVar
 
 from raftcluster.codec import Value
-from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests, Submission
+from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests, Submission, submission_of
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.operations import ID_BYTES, Operation, split_ids
 from raftcluster.consensus.outage import OutageWatch
@@ -45,7 +45,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.aio import Mailbox
 from raftcluster.internal.arguments import check_deadline, to_staleness
 from raftcluster.internal.confinement import refuse_waiting, run_read
-from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Gathering, Outage, check_ids
+from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Gathering, Outage, Proposal, check_ids
 from raftcluster.internal.read_slots import ReadSlots
 from raftcluster.internal.request_ids import check_request_id, request_id
 from raftcluster.machine import ReadTables
@@ -104,6 +104,11 @@ class Runtime:
         """Threads wait at these boxes in `call`, and tasks in `aquery`. Each gets an error if the tick thread ends."""
         self._read_slots = ReadSlots()
         self._requests = Requests()
+        self.screenings: dict[str, Callable[[Proposal], None]] = {}
+        """`submit` gives each command for one of these machines to its function, which must not wait.
+
+        The function passes the command on to `submit_screened` or to `refuse`, at once or later.
+        """
         self._soon: deque[Callable[[], None]] = deque()
         """This work was given to `call_soon`. Unlike a post, it runs even if the node fails first."""
         self._wheel: dict[int, list[Calls]] = {}
@@ -452,10 +457,26 @@ class Runtime:
         if id is not None:
             check_request_id(id)
         check_deadline(deadline)
-        self._requests.fields.extend((machine, command, callback, id, time.monotonic() + deadline))
+        request = (machine, command, callback, id, time.monotonic() + deadline)
+        if machine in self.screenings:
+            self.screenings[machine](Proposal(*request))
+        else:
+            self.submit_screened(request)
+
+    def submit_screened(self, proposal: tuple[str, Value, Completion, bytes | None, float]) -> None:
+        """Queue a command that needs no further check. A plain tuple may stand for the `Proposal`, as it costs less."""
+        self._requests.fields.extend(proposal)
         self._wake()
         if self._is_closed:
             self._refuse_requests()
+
+    def refuse(self, proposal: Proposal, error: RaftclusterError) -> None:
+        """Fail a command that was not sent. Its callback runs on the tick thread, unless that has ended."""
+        submission = submission_of(list(proposal))
+        try:
+            self.call_soon(partial(submission.fail, error))
+        except RaftclusterError:
+            submission.fail(error)
 
     def submit_many(
         self,

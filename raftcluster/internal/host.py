@@ -45,6 +45,17 @@ It gets the results and the errors. The result of a command that has failed is N
 T = TypeVar("T")
 
 
+class Proposal(NamedTuple):
+    """One command on its way to the log, with the arguments of `Host.submit`."""
+
+    machine: str
+    command: Value
+    callback: Completion
+    id: bytes | None
+    end: float
+    """The caller waits until this time of `time.monotonic`."""
+
+
 class Outage(NamedTuple):
     """A period in which a node hears no leader that commits.
 

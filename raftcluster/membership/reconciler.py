@@ -121,6 +121,7 @@ class Reconciler(Background):
         hello: Mapping[str, Any],
         features: Sequence[str] = (),
         default_features: Sequence[str] = (),
+        prepare_report: Callable[[], bool] = lambda: True,
         on_removed: Callable[[], None] = lambda: None,
         on_renamed: Callable[[str], None] = lambda name: None,
         interval_s: float = INTERVAL_SECONDS,
@@ -131,6 +132,7 @@ class Reconciler(Background):
         `hello` introduces this node on connections without a certificate. `on_removed` and `on_destroyed` are called on
         the reconciler's thread until they succeed: the node has to stop, from another thread; after `on_destroyed` its
         data has to be removed as well. `on_renamed` stores a new name of this node. `sign` replaces the minting child.
+        `prepare_report` is called before this node reports its features. If it returns False, a later step tries again.
         """
         super().__init__(f"reconcile-{host.name}", close_seconds=CLOSE_SECONDS)
         self._host = host
@@ -143,6 +145,7 @@ class Reconciler(Background):
         self._product = str(hello["product"])
         self._features = features
         self._default_features = default_features
+        self._prepare_report = prepare_report
         self._on_destroyed = on_destroyed
         self._on_removed = on_removed
         self._name = host.name
@@ -356,6 +359,8 @@ class Reconciler(Background):
                 self._relink(peers)
             case actions.Propose(["overdue", *_] as command):
                 self._propose(command, "its deadline has passed")
+            case actions.Propose(["report", *_]) if not self._prepare_report():
+                raise Unavailable("the classes of this node's objects are not announced yet", subject=self._name)
             case actions.Propose(["report", _, product, features] as command) if self._is_first_report(
                 view, product, features
             ):

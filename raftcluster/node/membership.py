@@ -49,6 +49,7 @@ class NodeMembership:
         nft: Nft | None,
         sign: Signer | None,
         destroy_notes: Callable[[], Sequence[str]],
+        prepare_report: Callable[[], bool],
         on_refused: Callable[[str, str, str], None],
         on_destroyed: Callable[[], None],
     ) -> None:
@@ -56,7 +57,7 @@ class NodeMembership:
 
         `facts` is the content of node.json, and `features` are those that the program supports. `sign` replaces the
         child process that issues certificates. `destroy_notes` returns what the extensions add to the plan of a
-        destruction.
+        destruction. `prepare_report` is passed on to the `Reconciler`.
 
         `on_refused` is told of each host that may not join. `on_destroyed` must close the node and remove its data,
         from another thread.
@@ -108,6 +109,7 @@ class NodeMembership:
             hello=replication.hello,
             features=features,
             default_features=default_features,
+            prepare_report=prepare_report,
             sign=sign,
         )
         self._firewall = firewall_reconciler(

@@ -246,6 +246,7 @@ class CoreNode(Closing):
             host.on_apply("cluster", signal)
             host.on_role(signal)
             host.on_end(signal)
+        self.objects.screen_at(host)
         self.objects.check(self._replica.applier.tables)
         self.leaders = Leaders(self._leader_view.leader_name)
         host.on_role(self.leaders.signal)
@@ -281,6 +282,7 @@ class CoreNode(Closing):
             nft=self._nft,
             sign=self._surroundings.sign,
             destroy_notes=self.extensions.destroy_notes,
+            prepare_report=self.objects.announce_migrations,
             on_refused=self._auditor.on_refused,
             on_destroyed=self._on_destroyed,
         )

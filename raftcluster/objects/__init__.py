@@ -15,7 +15,8 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 
 1. `replicated`, `methods` and `table` have what a program declares: the class, its commands and reads, and its tables.
 2. `handle` encodes a call with `encoding`. It proposes a command to the cluster, and sends a read to the node's `api`.
-3. `definition` executes the call in the node. A command must first be enabled in the `catalog`.
+3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the
+   log it passes the `screening`, where `fit` checks that another version of the class would not change its arguments.
 4. The method uses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
    `rows` stores them.
 

@@ -16,8 +16,9 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.lines import Lines
 from raftcluster.machine import ReadTables
 from raftcluster.objects.change_cursor import ChangeCursor
-from raftcluster.objects.definition import ANNOUNCE, Definition
+from raftcluster.objects.definition import ANNOUNCE, Definition, no_object
 from raftcluster.objects.replicated import Replicated
+from raftcluster.objects.screening import Entrance, Screening
 from raftcluster.objects.succession import check_first_start, check_readable
 from raftcluster.objects.upkeep import ObjectUpkeep, ReadMembers
 
@@ -81,8 +82,15 @@ class Objects(ObjectUpkeep):
         """
         for name in self._running():
             for definition in self._definitions[name].values():
-                definition.check(tables(name))
+                self._note(name, definition.check(tables(name)))
             check_first_start(self._definitions[name], self._host.id, tables(name))
+
+    def screen_at(self, entrance: Entrance) -> None:
+        """Have the node's runtime pass each command for an object through a `Screening`. Call it before `check`."""
+        for name, versions in self._definitions.items():
+            screening = Screening(entrance, name, versions, partial(self._running_version, name))
+            self._screenings[name] = screening
+            entrance.screenings[name] = screening.submit
 
     def check_command(self, machine: str, command: Value) -> None:
         """Raise `Rejected` if a caller proposes an announcement, because a false one would stop all nodes."""
@@ -158,7 +166,7 @@ class Objects(ObjectUpkeep):
             raise
         except Exception as error:
             if machine not in self._running():
-                raise _no_object(machine) from None
+                raise no_object(machine) from None
             if isinstance(error, RaftclusterError):
                 raise
             log.exception("a read of %s failed", machine)
@@ -192,11 +200,5 @@ class Objects(ObjectUpkeep):
     def _versions_of(self, machine: str) -> Mapping[int, Definition]:
         """Return the object's definitions by version. Raises `Rejected` if the program has no such object."""
         if machine not in self._definitions:
-            raise _no_object(machine)
+            raise no_object(machine)
         return self._definitions[machine]
-
-
-def _no_object(machine: str) -> Rejected:
-    error = Rejected(f"no replicated object is called {machine!a:.80}", subject=machine)
-    error.code = "no-machine"
-    return error

@@ -81,7 +81,8 @@ class Catalog:
         """Return the signatures that may be used in this version of the class.
 
         These are the enabled ones. While some members have not announced the version, they are the ones that the other
-        members have in common. Before the first announcement the result is None.
+        members have in common. Before the first announcement the result is None. Only nodes of release 0.2 send
+        commands that early; see the module `screening`.
         """
         return self.enabled[version] if version in self.enabled else self._common(version)
 

@@ -1,7 +1,7 @@
 """Finds the fields of a dataclass whose default may differ between calls or hosts, as with `default_factory=uuid4`.
 
 Calling a factory twice would not show that `date.today` varies. So a factory counts as constant only if everything that
-it names is known to be, and it is never called here.
+it names is known to be, and no other is called here.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -15,6 +15,7 @@ import enum
 import inspect
 import types
 import typing
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final
@@ -31,6 +32,18 @@ _CONSTANTS: Final = (
 def varying_fields(kind: Any) -> frozenset[str]:
     """Return the names of the record's fields whose `default_factory` is not known to give the same value always."""
     return frozenset(name for name, factory in _factories(kind).items() if not _is_constant(factory, ()))
+
+
+def constant_defaults(kind: Any) -> dict[str, Any]:
+    """Return the defaults of a record's fields by name, without those that may vary."""
+    if not dataclasses.is_dataclass(kind):
+        return dict(getattr(kind, "_field_defaults", {}))
+    found = {each.name: each.default for each in dataclasses.fields(kind) if each.default is not dataclasses.MISSING}
+    for name, factory in _factories(kind).items():
+        if _is_constant(factory, ()):
+            with suppress(Exception):  # A program that always gives the field may never have called its factory.
+                found[name] = factory()
+    return found
 
 
 def _factories(kind: Any) -> dict[str, Any]:

@@ -36,6 +36,7 @@ from raftcluster.machine import ReadTables, Tables
 from raftcluster.objects.catalog import ANNOUNCEMENT, Catalog, Signatures
 from raftcluster.objects.context import Frame, ReadFrame
 from raftcluster.objects.encoding import Mismatch, Scope, convert_field
+from raftcluster.objects.fit import Misfit, add_notes, check_and_remove_notes, has_notes
 from raftcluster.objects.methods import Attribute, Method, Signature
 from raftcluster.objects.rows import ObjectRows, table_prefix
 from raftcluster.objects.table import BoundTable, NoSuchKey, Table
@@ -121,6 +122,8 @@ class Definition:
         self.version = version
         self.dropped = dropped
         self._upgrades = upgrades
+        self._converted = 0
+        """The last version of the class whose rows an upgrade converts, or 0."""
         self.tables: dict[str, TableType] = {}
         self.methods: dict[str, Signature] = {}
         try:
@@ -177,7 +180,9 @@ class Definition:
         has_items = isinstance(value, typing.TypeVar) and member.owner.__module__.startswith("raftcluster.objects.")
         upgrades = self._upgrades if has_items else table._upgrades
         label = _ITEMS if has_items else stored
-        return TableType(stored, self.version, key, value, upgrades, table._max_bytes, member.scope, label)
+        table_type = TableType(stored, self.version, key, value, upgrades, table._max_bytes, member.scope, label)
+        self._converted = max([self._converted, *upgrades])
+        return table_type
 
     def _check_tables(self) -> None:
         """Raise `Mismatch` if two members have one name in the cluster, or `dropped=` or `upgrade=` do not fit."""
@@ -193,6 +198,48 @@ class Definition:
                 raise Mismatch(f"{table.name} is dropped, but {name} still has its rows", remedy)
         if self._upgrades and all(each.label == each.name for each in self.tables.values()):
             raise Mismatch("upgrade= of a class is for the items of a ready-made object", "give it to the Table")
+
+    # ---- calls between versions
+
+    def add_notes(self, name: str, given: dict[str, Value]) -> None:
+        """Add notes to the encoded arguments of a method, so that a node with another version can check them."""
+        if parameters := self.methods[name].changeable:
+            add_notes(parameters, given, self.version, self._converted)
+
+    def fit(self, call: Value, latest: Definition) -> None:
+        """Check that this class takes the arguments of a caller's command or read unchanged, and remove their notes.
+
+        Args:
+            call: The name of the method and its arguments. If this class would refuse them anyway, they pass.
+            latest: The latest version of the class in this program.
+
+        Raises:
+            Misfit: This class would change an argument.
+        """
+        name, given = call
+        method = self.methods.get(name)
+        if method is None or not method.changeable or type(given) is not dict:
+            return
+        try:
+            check_and_remove_notes(method.changeable, given, self.version, is_command=method.is_command)
+        except Misfit:
+            # A caller of release 0.2 sends no notes. If its arguments suit the latest class, that one adds them.
+            if latest is self or has_notes(given) or name not in latest.methods or not latest._fits(call):
+                raise
+            latest.add_notes(name, given)
+            check_and_remove_notes(method.changeable, given, self.version, is_command=method.is_command)
+
+    def _fits(self, call: Value) -> bool:
+        """Return whether this class takes the arguments of the call unchanged."""
+        try:
+            self.fit(call, self)
+        except Misfit:
+            return False
+        return True
+
+    def misfit_not_enabled(self, name: str, misfit: Misfit, catalog: Catalog) -> Rejected:
+        """Return the error for a call of the method `name` whose arguments this class would change."""
+        return self._other_version(name, f"an argument of another version: {misfit}", catalog)
 
     # ---- commands
 
@@ -215,7 +262,7 @@ class Definition:
         try:
             arguments = method.decode(given)
         except Mismatch as error:
-            raise self._arguments_not_enabled(name, error, tables) from None
+            raise self._other_version(name, str(error), Catalog.read(tables)) from None
         attributes = prepared.attributes
         attributes["_context"].time = time
         return self._run(name, method, arguments, attributes)
@@ -253,10 +300,10 @@ class Definition:
         self._require({name: signature})
         return self.methods[name]
 
-    def _arguments_not_enabled(self, name: str, error: Mismatch, tables: ReadTables) -> Rejected:
+    def _other_version(self, name: str, fault: str, catalog: Catalog) -> Rejected:
         """Return the error for a call whose arguments are meant for another version of the class."""
-        hosts = Catalog.read(tables).hosts_without(lambda versions: max(versions, default=0) > self.version)
-        text = f"the cluster runs version {self.version} of {self.name}.{name}, and the call has {error}"
+        hosts = catalog.hosts_without(lambda versions: max(versions, default=0) > self.version)
+        text = f"the cluster runs version {self.version} of {self.name}.{name}, and the call has {fault}"
         return self._not_enabled(f"{text}; {hosts} must have the next version first" if hosts else text, hosts)
 
     def _not_enabled(self, text: str, hosts: str) -> Rejected:
@@ -318,11 +365,21 @@ class Definition:
         try:
             if method is None or method.is_command:
                 raise Mismatch("there is no such read")
+            self.fit(request, self)
             arguments = method.decode(given)
+        except Misfit as misfit:
+            raise self.misfit_not_enabled(name, misfit, Catalog.read(tables)) from None
         except Mismatch as error:
             text = f"{self.name}.{name} in the node's program: {error}"
             raise Rejected(text, subject=self.name, remedy="start the node with this version of the class") from None
         return self._run(name, method, arguments, {"_context": ReadFrame(tables, time)})
+
+
+def no_object(name: str) -> Rejected:
+    """Return the error for a call of an object that the node does not run."""
+    error = Rejected(f"no replicated object is called {name!a:.80}", subject=name)
+    error.code = "no-machine"
+    return error
 
 
 def _members(kind: type, root: type, outer: Scope) -> Iterator[_Member]:

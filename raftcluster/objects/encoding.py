@@ -27,7 +27,7 @@ from uuid import UUID
 
 from raftcluster.codec import Value, check_nesting, pack, unpack
 from raftcluster.errors import FrameError
-from raftcluster.objects.defaults import varying_fields
+from raftcluster.objects.defaults import constant_defaults, varying_fields
 
 SUPPORTED: Final = (
     "use None, bool, int, float, str, bytes, datetime, date, timedelta, Decimal, UUID, enums, literals, dataclasses, "
@@ -76,6 +76,8 @@ class Encoding(NamedTuple):
     """The encodings of a container's items, or of a union's members."""
     kind: Any = None
     """The class of a single value that is converted to a plain one, such as `UUID` or an enum. Otherwise it is None."""
+    defaults: Mapping[str, Value] = {}
+    """The encoded defaults of a record's fields by their stored names, as far as they are constant."""
 
 
 class Scope(NamedTuple):
@@ -376,7 +378,13 @@ def _record(kind: Any, scope: Scope) -> Encoding:
 
     by_stored_name = {stored: each for stored, _, each in fields}
     text = ", ".join(f"{stored}: {each.text}" for stored, each in by_stored_name.items())
-    return Encoding(f"{{{text}}}", encode, decode, by_stored_name, as_stored(required), as_stored(varying_fields(kind)))
+    constants = constant_defaults(kind)
+    defaults = {}
+    for stored, name, each in fields:
+        with suppress(KeyError, Mismatch):  # A default may lack the field's type, as in `count: int = None`.
+            defaults[stored] = each.encode(constants[name])
+    varying = as_stored(varying_fields(kind))
+    return Encoding(f"{{{text}}}", encode, decode, by_stored_name, as_stored(required), varying, defaults=defaults)
 
 
 def _stored_names(kind: Any, names: abc.Iterable[str], scope: Scope) -> dict[str, str]:

@@ -155,12 +155,14 @@ class Handle:
             Rejected: An argument does not have its annotated type.
         """
         try:
-            return [name, self._definition.methods[name].encode(arguments, named)]
+            given = self._definition.methods[name].encode(arguments, named)
         except TypeError as error:
             raise TypeError(f"{self._definition.name}.{name}: {error}") from None
         except Mismatch as error:
             subject = f"{self._definition.name}.{name}"
             raise Rejected(f"{subject}: {error}", subject=subject, remedy="pass the annotated type") from None
+        self._definition.add_notes(name, given)
+        return [name, given]
 
     def _propose(self, command: Value) -> Value:
         try:

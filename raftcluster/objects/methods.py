@@ -9,6 +9,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, ov
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.objects.encoding import Encoding, Mismatch, Scope, convert_field, encoding_of
+from raftcluster.objects.fit import can_change
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -207,6 +208,8 @@ class Signature:
         self.result: Encoding = convert_field("the result", annotated_encoding, "return")
         self.text = f"({', '.join(texts)}) -> {self.result.text}"
         """The parameters and the result as the catalog stores and compares them."""
+        self.changeable = {name: each for name, each in self._encodings.items() if can_change(each)}
+        """The encodings of the parameters that could change an argument of another version. See the module `fit`."""
         self._positional = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
         self._required = frozenset(each.name for each in parameters if each.default is each.empty)
 

@@ -12,6 +12,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog
 from raftcluster.objects.definition import ANNOUNCE, SWEEP, Definition
 from raftcluster.objects.rows import ObjectRows
+from raftcluster.objects.screening import Screening
 
 OBJECT_UPKEEP_SECONDS: Final = 0.25
 """A node looks for expired rows and for changed members at this interval."""
@@ -49,6 +50,8 @@ class ObjectUpkeep(Background):
         self._schemas = schemas
         self._members = members
         self._is_leader = is_leader
+        self._screenings: dict[str, Screening] = {}
+        """The screening of each object by its name. A host that has no log needs none."""
         host.on_apply("cluster", lambda index: self.wake())  # The members may have changed.
 
     def announce(self) -> bool:
@@ -58,6 +61,19 @@ class ObjectUpkeep(Background):
             False if that has failed for an object, and must be tried again.
         """
         return self._for_each_object(self._announce)
+
+    def announce_migrations(self) -> bool:
+        """Do as `announce` does, but only for the objects that are yet to change to another version of their class.
+
+        A node reports its migrations only after this has succeeded. So when one takes effect, the catalog has the new
+        class of every member, and the commands that are under way meet the same rules on all nodes.
+        """
+
+        def announce_if_migrating(name: str) -> None:
+            if self._running_version(name) != max(self._definitions[name]):
+                self._announce(name)
+
+        return self._for_each_object(announce_if_migrating)
 
     def _sweep_all(self) -> None:
         """If this node leads, have the cluster remove the rows that have expired."""
@@ -79,6 +95,15 @@ class ObjectUpkeep(Background):
         schemas = self._schemas()
         return [name for name, versions in self._definitions.items() if schemas.get(name) in versions]
 
+    def _running_version(self, name: str) -> int | None:
+        """Return the schema of the state machine that runs under this name now, or None if there is none."""
+        return self._schemas().get(name)
+
+    def _note(self, name: str, catalog: Catalog) -> None:
+        """Show the catalog to the object's screening, which then need not hold a command in order to read it."""
+        if name in self._screenings:
+            self._screenings[name].note(catalog)
+
     def _for_each_object(self, work: Callable[[str], None]) -> bool:
         """Call `work` with the name of each running object, and return whether all calls have succeeded."""
         is_done = True
@@ -92,6 +117,7 @@ class ObjectUpkeep(Background):
 
     def _announce(self, name: str) -> None:
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
+        self._note(name, catalog)
         # A local read is enough to see that nothing has changed, which is the usual case.
         if not catalog.has(self._announcement(name, "local")):
             announcement = self._announcement(name, "linearizable")

@@ -1,0 +1,201 @@
+"""Decides whether a caller's command for a replicated object may enter the log.
+
+What a node does with a log entry is released, and cannot change. So two kinds of commands are kept out of the log:
+
+1. Any command, until all members have announced the running version of the class. Before that the catalog does not know
+   every program, and a member that lacks the command would stop, or would answer differently.
+2. A command whose arguments the running class would change silently. The module `fit` finds these.
+
+Usually a command passes at once. Any other is held until the node has caught up with the cluster, because the node may
+only be behind. It is then judged again.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final, Protocol, TypeVar
+
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError, Rejected, Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.host import Consistency, Proposal
+from raftcluster.machine import ReadTables
+from raftcluster.objects.catalog import Catalog
+from raftcluster.objects.definition import NOT_ENABLED, Definition, no_object
+from raftcluster.objects.fit import Misfit
+
+T = TypeVar("T")
+
+CATCH_UP_SECONDS: Final = 0.5
+"""One attempt to catch up takes at most this long, so that the deadlines of the held commands are kept."""
+LOOK_SECONDS: Final = 0.02
+"""While commands are held, the node looks at the catalog at this interval."""
+
+
+class Entrance(Protocol):
+    """What a `Screening` needs from the node's runtime. `Runtime` describes the methods."""
+
+    screenings: dict[str, Callable[[Proposal], None]]
+
+    def submit_screened(self, proposal: Proposal) -> None: ...
+    def refuse(self, proposal: Proposal, error: RaftclusterError) -> None: ...
+    def call_soon(self, work: Callable[[], None]) -> None: ...
+    def query(
+        self, machine: str, read: Callable[[ReadTables, int], T], *, consistency: Consistency, deadline: float
+    ) -> T: ...
+
+
+class Screening:
+    """Screens the commands for one object, in the order of their arrival. Any thread may call it.
+
+    While commands are held, it runs the thread `raftcluster-screening`.
+    """
+
+    def __init__(
+        self, entrance: Entrance, name: str, versions: Mapping[int, Definition], running: Callable[[], int | None]
+    ) -> None:
+        """Prepare the screening.
+
+        Args:
+            entrance: The node's runtime.
+            name: The name of the object.
+            versions: The program's definitions of the object, by version of its class.
+            running: A function that returns the version that runs now, or None if the object does not run.
+        """
+        self._entrance = entrance
+        self._name = name
+        self._versions = versions
+        self._latest = versions[max(versions)]
+        self._running = running
+        self._announced: set[int] = set()
+        """All members have announced these versions. A version never loses that state."""
+        self._held: deque[Proposal] = deque()
+        self._lock = threading.Lock()
+        """This lock guards `_held`. The thread runs exactly while that is not empty."""
+
+    def note(self, catalog: Catalog) -> None:
+        """Learn from the catalog which versions all members have announced."""
+        self._announced.update(catalog.enabled)
+
+    def submit(self, proposal: Proposal) -> None:
+        """Send the command or hold it, without waiting. Raises `Unavailable` if too many are held."""
+        if not _is_call(proposal.command):
+            return self._entrance.submit_screened(proposal)
+        version = self._running()
+        if version in self._announced and version in self._versions and not self._held:
+            with suppress(Misfit):
+                return self._send(proposal, self._versions[version])
+        return self._hold(proposal)
+
+    def _send(self, proposal: Proposal, definition: Definition) -> None:
+        """Send the command. Raises `Misfit` if `definition` would change its arguments."""
+        definition.fit(proposal.command, self._latest)
+        self._entrance.submit_screened(proposal)
+
+    def _hold(self, proposal: Proposal) -> None:
+        with self._lock:
+            if len(self._held) >= limits.PENDING_COMMANDS:
+                raise Unavailable(f"too many commands wait for {self._name}", subject=self._name, remedy="ask again")
+            if not self._held:
+                threading.Thread(target=self._run, name="raftcluster-screening", daemon=True).start()
+            self._held.append(proposal)
+
+    # ---- on the screening's thread
+
+    def _run(self) -> None:
+        """Judge the held commands until none is left."""
+        catalog = None
+        while True:
+            with self._lock:
+                proposals = list(self._held)  # A later command must not be judged by a state from before its call.
+            try:
+                catalog = self._catch_up(min(each.end for each in proposals))
+                waiting = [] if self._judge(proposals, catalog) else proposals
+            except RaftclusterError:
+                waiting = self._fail_if_ended(proposals)
+            now = time.monotonic()
+            for each in waiting:
+                if each.end <= now:
+                    self._entrance.refuse(each, self._timed_out(catalog))
+            with self._lock:
+                later = list(self._held)[len(proposals) :]
+                self._held = deque([*(each for each in waiting if each.end > now), *later])
+                if not self._held:
+                    return
+            if waiting:
+                time.sleep(LOOK_SECONDS)
+
+    def _catch_up(self, end: float) -> Catalog:
+        """Apply all that the cluster has committed, and return the catalog. It is empty if the object does not run."""
+        seconds = min(max(end - time.monotonic(), LOOK_SECONDS), CATCH_UP_SECONDS)
+        self._entrance.query("cluster", lambda tables, _: None, consistency="linearizable", deadline=seconds)
+        if self._running() not in self._versions:
+            return Catalog()
+        catalog = self._entrance.query(
+            self._name, lambda tables, _: Catalog.read(tables), consistency="local", deadline=CATCH_UP_SECONDS
+        )
+        self.note(catalog)
+        return catalog
+
+    def _judge(self, proposals: list[Proposal], catalog: Catalog) -> bool:
+        """Send or refuse all these commands. Returns False, and does nothing, while announcements are missing."""
+        version = self._running()
+        if version is None or version not in self._versions:
+            for each in proposals:
+                self._entrance.refuse(each, no_object(self._name))
+            return True
+        if version not in self._announced:
+            return False
+        definition = self._versions[version]
+        for each in proposals:
+            try:
+                self._send(each, definition)
+            except Misfit as misfit:
+                self._refuse(each, definition.misfit_not_enabled(each.command[0], misfit, catalog))
+        return True
+
+    def _refuse(self, proposal: Proposal, refusal: Rejected) -> None:
+        """Have the caller get `refusal`, unless the command repeats one that was applied before a migration.
+
+        Only the log knows that. So the command is sent without arguments: every release refuses it then, and a
+        repetition gets its first result.
+        """
+
+        def on_result(result: Value, error: RaftclusterError | None) -> None:
+            proposal.callback(result, refusal if error is not None and error.code == NOT_ENABLED else error)
+
+        name, _ = proposal.command
+        self._entrance.submit_screened(proposal._replace(command=[name, None], callback=on_result))
+
+    def _fail_if_ended(self, proposals: list[Proposal]) -> list[Proposal]:
+        """Fail these commands if the node is closed or has stopped. Return those that go on waiting."""
+        try:
+            self._entrance.call_soon(lambda: None)  # This raises once the node takes no more calls.
+        except RaftclusterError as end:
+            for each in proposals:
+                self._entrance.refuse(each, end)
+            return []
+        return proposals
+
+    def _timed_out(self, catalog: Catalog | None) -> RaftclusterError:
+        """Return the error for a command that was held until its deadline. `catalog` is the last one that was read."""
+        version = self._running() or 0
+        members = {} if catalog is None else catalog.members
+        announced = {} if catalog is None else catalog.announced
+        hosts = ", ".join(sorted(name for node, name in members.items() if version not in announced.get(node, ())))
+        if not hosts:
+            return Unavailable("no leader took the request in time", subject="cluster", remedy="ask again")
+        text = f"version {version} of {self._name} is not enabled: {hosts} must run it first"
+        error = Rejected(text, subject=hosts, remedy=f"start {hosts} with it, or remove a member that is gone for good")
+        error.code = NOT_ENABLED
+        return error
+
+
+def _is_call(command: Value) -> bool:
+    """Return whether this is the call of a method. All programs treat any other command alike."""
+    is_well_formed = type(command) is list and len(command) == 2 and type(command[0]) is str
+    return is_well_formed and not command[0].startswith(".")
