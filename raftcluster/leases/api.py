@@ -40,6 +40,7 @@ class Leases:
     def __init__(self, host: Host, lines: Lines | None = None) -> None:
         self._host = host
         self._followers = Followers()
+        self._acquired: set[tuple[str, object]] = set()
         self.lines = lines or Lines()  # A worker brings its own, which learn of changes through its connection.
         host.on_apply(NAME, self._followers.signal)
         host.on_apply(NAME, self.lines.signal)
@@ -52,8 +53,11 @@ class Leases:
         at_least: float = 0.0,
         wait: float = 0.0,
         on_lost: OnLost | None = None,
+        strict: bool = False,
     ) -> Lease:
         """Return a lease that is not acquired yet. Use it in `with`, or call its `acquire`.
+
+        A lease is not reentrant. A thread or task that asks for one that it holds is treated like any other.
 
         Args:
             name: The name of the lease, which is the same on all nodes.
@@ -65,6 +69,8 @@ class Leases:
                 cluster does not answer.
             on_lost: It is called with the reason if the lease is lost while it is held. That happens at most 0.9 of the
                 term after the last renewal, and so before another holder can have it.
+            strict: If this is set, a `with` block whose lease was lost raises `LeaseLost` at its end, unless it raises
+                something else. Otherwise the block ends as usual, and the log has a warning.
 
         Raises:
             Rejected: The name or a time is invalid, or `on_lost` is a coroutine function.
@@ -72,7 +78,10 @@ class Leases:
         check_name(name)
         check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))
-        return self._followers.add(Lease(self._host, name, seconds, at_least, wait, on_lost, lines=self.lines))
+        lease = Lease(
+            self._host, name, seconds, at_least, wait, on_lost, lines=self.lines, strict=strict, acquired=self._acquired
+        )
+        return self._followers.add(lease)
 
     def list(self, *, consistency: Consistency = "local") -> list[Tenure]:
         """Return the leases that are held, in the order of their names.

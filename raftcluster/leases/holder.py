@@ -20,6 +20,7 @@ it has seen.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import contextvars
 import logging
@@ -55,6 +56,15 @@ def boot_seconds() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+def _current_caller() -> object:
+    """Return the task that is running, or else the thread."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # No event loop runs on this thread.
+        task = None
+    return task or threading.current_thread()
+
+
 class Lease:
     """One holder's claim to a lease, as `node.lease(...)` returns it.
 
@@ -74,9 +84,17 @@ class Lease:
         on_lost: OnLost | None,
         clock: Callable[[], float] = boot_seconds,
         lines: Lines | None = None,
+        *,
+        strict: bool = False,
+        acquired: set[tuple[str, object]] | None = None,
     ) -> None:
         self._host = host
         self._lines = lines or Lines(is_signalled=False)
+        self._is_strict = strict
+        self._acquired = set() if acquired is None else acquired
+        """The leases of one node or worker share this. It has the name and the acquirer of each one that is held."""
+        self._acquirer: object = None
+        """This is the task or thread that has acquired the lease, while that is held."""
         self.name = name
         self._term = term
         self._at_least = at_least
@@ -168,8 +186,10 @@ class Lease:
         """
         self._check_not_held()
         self._join()
+        seconds = self._seconds_to_wait(wait)
+        self._warn_of_waiting_for_itself(seconds)
         with exempt_from_once():
-            return self._lines.wait(self.name, self._seconds_to_wait(wait), self._look, self._attempt)
+            return self._lines.wait(self.name, seconds, self._look, self._attempt)
 
     def release(self) -> bool:
         """Give the lease up, so that others can have it once `at_least` has passed.
@@ -186,11 +206,15 @@ class Lease:
         return was_held
 
     def __enter__(self) -> Self:
-        """Acquire the lease. Raises `LeaseHeld` if another holder has it."""
+        """Acquire the lease. Raises `LeaseHeld` if it has a holder, even if that is the same thread."""
         return self._entered(self.acquire())
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
+        """Release the lease. If it is `strict` and was lost, raise `LeaseLost`, unless the block has raised."""
+        loss = self._loss_to_raise()
         self.release()
+        if loss is not None and kind is None:
+            raise loss
 
     async def aacquire(self, *, wait: float | None = None) -> bool:
         """Do the same as `acquire`, from asyncio. The tasks of one event loop that wait are served in their order.
@@ -199,8 +223,10 @@ class Lease:
         """
         self._check_not_held()
         await self._ajoin()
+        seconds = self._seconds_to_wait(wait)
+        self._warn_of_waiting_for_itself(seconds)
         with exempt_from_once():
-            return await self._lines.await_(self.name, self._seconds_to_wait(wait), self._alook, self._aattempt)
+            return await self._lines.await_(self.name, seconds, self._alook, self._aattempt)
 
     async def arelease(self) -> bool:
         """Do the same as `release`, from asyncio. The release is carried out even if the call is cancelled."""
@@ -213,16 +239,31 @@ class Lease:
         return was_held
 
     async def __aenter__(self) -> Self:
-        """Acquire the lease. Raises `LeaseHeld` if another holder has it."""
+        """Acquire the lease. Raises `LeaseHeld` if it has a holder, even if that is the same task."""
         return self._entered(await self.aacquire())
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
+        """Release the lease. If it is `strict` and was lost, raise `LeaseLost`, unless the block has raised."""
+        loss = self._loss_to_raise()
         await self.arelease()
+        if loss is not None and kind is None:
+            raise loss
 
     def _entered(self, acquired: bool) -> Self:
-        if not acquired:
-            raise LeaseHeld(f"{self.name} is held by another", subject=self.name, remedy="leave the work to the holder")
-        return self
+        if acquired:
+            return self
+        if self._is_held_by_caller():
+            caller = "task" if isinstance(_current_caller(), asyncio.Task) else "thread"
+            text = f"{self.name} is held by this {caller} already"
+            raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
+        raise LeaseHeld(f"{self.name} is held by another", subject=self.name, remedy="leave the work to the holder")
+
+    def _loss_to_raise(self) -> LeaseLost | None:
+        """Return the error for the end of a `with` block, if the lease is strict and has ended without a release."""
+        if not self._is_strict or self.held or not self._awaits_release:
+            return None
+        text = f"{self.name} was lost before the end of its block: {self._why}"
+        return LeaseLost(text, subject=self.name, remedy="check the block's work, since another holder may have run")
 
     # ---- the node's side
 
@@ -250,6 +291,15 @@ class Lease:
 
     def _seconds_to_wait(self, wait: float | None) -> float:
         return max(0.0, self._wait if wait is None else wait)  # This makes 0 of NaN, too.
+
+    def _is_held_by_caller(self) -> bool:
+        """Return whether the running task or thread has acquired a lease of this name, and that is still held."""
+        return (self.name, _current_caller()) in self._acquired
+
+    def _warn_of_waiting_for_itself(self, seconds: float) -> None:
+        # The wait is not refused, because the caller may have handed the lease to another thread, which releases it.
+        if seconds and self._is_held_by_caller():
+            log.warning("a thread or task waits for the lease %s, which it has acquired itself", self.name)
 
     def _look(self) -> Outlook:
         return self._host.query(NAME, self._read_outlook)
@@ -340,6 +390,8 @@ class Lease:
                 raise Unavailable(text, subject=self.name, remedy="ask again") from error
             self._renewer = renewer
             self._awaits_release = True
+            self._acquirer = _current_caller()
+            self._acquired.add((self.name, self._acquirer))
             return True
 
     def _believe_since(self, asked: float) -> None:
@@ -408,6 +460,8 @@ class Lease:
         is_first_release = self._awaits_release
         self._awaits_release = False
         was_held = self.held
+        if not was_held and not self._lost.is_set():  # The renewing thread has not noticed it yet.
+            log.warning("the lease %s is lost: %s", self.name, self._why)
         self._lose("it was released", notify=False)
         with exempt_from_once() if is_first_release else contextlib.nullcontext():
             try:
@@ -421,10 +475,13 @@ class Lease:
             if self._lost.is_set():
                 return
             self._why = why
+            self._acquired.discard((self.name, self._acquirer))
+            self._acquirer = None
             self._lost.set()
         self._wake.set()
-        if notify and self._on_lost is not None:
+        if notify:
             log.warning("the lease %s is lost: %s", self.name, why)
+        if notify and self._on_lost is not None:
             try:
                 self._on_lost(why)
             except Exception:  # the caller's fault must not keep other holders from being notified

@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -62,7 +63,7 @@ def test_a_with_block_holds_the_lease(leases: Leases) -> None:
     with leases("job") as lease:
         assert lease.held and lease.token == 1 and lease.seconds_left > 5
         assert [(each.name, each.token, each.released) for each in leases.list()] == [("job", 1, False)]
-        with pytest.raises(LeaseHeld, match="held by another"), leases("job"):
+        with pytest.raises(LeaseHeld, match="held by this thread already"), leases("job"):
             raise AssertionError("two have it")
         with pytest.raises(Rejected, match="held by this lease already"):
             lease.acquire()
@@ -245,6 +246,101 @@ def test_times_out_of_range_are_rejected(leases: Leases, seconds: float) -> None
         leases("job", seconds=seconds)
     with pytest.raises(Rejected, match="a lease is kept"):
         leases("job", at_least=seconds)
+
+
+# --- a block whose lease is lost, and a lease that is taken twice
+
+
+def lose(host: LocalHost, leases: Leases, lease: Lease) -> None:
+    """Let the term pass in the cluster, and have another holder take the lease and release it."""
+    host.now += 200_000
+    with leases(lease.name):
+        assert lease.wait_lost(60)
+
+
+def test_a_strict_block_whose_lease_was_lost_raises(host: LocalHost, leases: Leases) -> None:
+    lease = leases("job", strict=True)
+    with pytest.raises(LeaseLost, match="job was lost before the end of its block: the cluster has ended it"), lease:
+        lose(host, leases, lease)
+
+    async def work() -> None:
+        async with lease:
+            lose(host, leases, lease)
+
+    with pytest.raises(LeaseLost, match="the cluster has ended it"):
+        asyncio.run(work())
+
+
+def test_a_strict_block_raises_even_before_the_loss_is_notified(host: LocalHost) -> None:
+    """So it is after the process has stood still."""
+    clock = Clock(host)
+    with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock, strict=True):
+        clock.advance(9.5)
+
+
+def test_a_strict_block_keeps_its_own_error(host: LocalHost, leases: Leases) -> None:
+    def work() -> None:
+        with leases("job", strict=True) as lease:
+            lose(host, leases, lease)
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        work()
+
+
+def test_a_strict_block_that_has_not_lost_its_lease_ends_as_usual(host: LocalHost, leases: Leases) -> None:
+    with leases("job", strict=True) as lease:
+        assert lease.release()
+    with leases("job", strict=True) as lease:
+        host.failure = Unavailable("no quorum for the release")
+    assert not lease.held
+
+
+def test_any_other_block_whose_lease_was_lost_ends_with_a_warning(
+    host: LocalHost, leases: Leases, caplog: pytest.LogCaptureFixture
+) -> None:
+    with leases("job") as lease:
+        lose(host, leases, lease)
+    assert caplog.messages == ["the lease job is lost: the cluster has ended it"]
+
+
+def test_only_the_holding_thread_is_told_that_it_holds_the_lease(leases: Leases) -> None:
+    with ThreadPoolExecutor() as pool, leases("job"):
+        with pytest.raises(LeaseHeld, match="held by this thread already") as caught, leases("job", wait=0.01):
+            raise AssertionError("two have it")
+        assert "not reentrant" in caught.value.remedy
+        assert not leases("job").acquire()
+        with pytest.raises(LeaseHeld, match="held by another"):
+            pool.submit(leases("job").__enter__).result()
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(leases("job").acquire).result()
+        with pytest.raises(LeaseHeld, match="held by another"), leases("job"):
+            raise AssertionError("two have it")
+
+
+def test_only_the_holding_task_is_told_that_it_holds_the_lease(leases: Leases) -> None:
+    async def work() -> None:
+        async with leases("job"):
+            with pytest.raises(LeaseHeld, match="held by this task already"):
+                await leases("job").__aenter__()
+            with pytest.raises(LeaseHeld, match="held by another"):
+                await asyncio.create_task(leases("job").__aenter__())
+
+    asyncio.run(work())
+
+
+def test_a_thread_may_wait_for_a_lease_that_it_has_handed_on(leases: Leases, caplog: pytest.LogCaptureFixture) -> None:
+    first = leases("job")
+    assert first.acquire()
+
+    def release_after_the_warning() -> None:
+        eventually(lambda: "waits for the lease job, which it has acquired itself" in caplog.text)
+        first.release()
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(release_after_the_warning)
+        with leases("job", wait=60) as second:
+            assert second.token == 2
 
 
 # --- from asyncio
