@@ -33,8 +33,12 @@ RETRY_SECONDS: Final = 0.1
 """A waiter pauses for this long when the cluster or the node has not answered."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
 """A waiter pauses for this long after an attempt in vain, because its node's time may be ahead of the leader's."""
-INVITED: Final = 64
-"""At most this many waiters of a line make their attempts at once, so that they do not hold up their event loop."""
+INVITED: Final = 8
+"""At most this many waiters of a line make their attempts at once.
+
+An unrelated read waits while the nodes apply their commands, and needs one of the loop's `READS_AT_ONCE` slots, too.
+`benchmarks.waiting` measures that wait.
+"""
 
 
 class NotRepeatable(OutcomeUnknown):
