@@ -8,12 +8,11 @@ yet.
 
 from __future__ import annotations
 
-import asyncio
 import math
 import weakref
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.node_client import NodeClient
@@ -23,10 +22,18 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Cursor, Idle, Iteration
+from raftcluster.internal.wakes import run_blocking
 
 
 class _End(Exception):
     """The node has ended the stream."""
+
+
+class Origin(NamedTuple):
+    """A call that returns the position at which a stream begins. If it returns None, the argument `since` counts."""
+
+    method: str
+    arguments: dict[str, Value]
 
 
 class RemoteCursor:
@@ -37,9 +44,8 @@ class RemoteCursor:
         client: NodeClient,
         call: Call,
         arguments: dict[str, Value],
-        origin: Callable[[], Value] | None = None,
+        origin: Origin | None = None,
     ) -> None:
-        """`origin()` may return the position to begin with, instead of the argument `since`."""
         self.on_item: Callable[[], None] = lambda: None
         """This is called on the connection's thread when there is something to take."""
         self._client = client
@@ -60,27 +66,33 @@ class RemoteCursor:
 
     def begin(self) -> None:
         """See `Cursor`."""
-        if self._origin is not None and (position := self._origin()) is not None:
-            self._arguments["since"] = position
+
+        async def blocking_call(method: str, **arguments: Value) -> Value:
+            return self._client.call(method, **arguments)
+
+        run_blocking(self._begin(blocking_call))
+
+    async def abegin(self) -> None:
+        """See `AwaitedCursor`."""
+        await self._begin(self._client.acall)
+
+    async def _begin(self, call: Callable[..., Awaitable[Value]]) -> None:
+        """Find the position with `call`, and ask for the stream."""
+        if self._origin is not None:
+            position = await call(self._origin.method, **self._origin.arguments)
+            if position is not None:
+                self._arguments["since"] = position
         resumption = self._call.resumption
         connection = self._client.connection()
         try:
             connection.check_may_wait()
             if connection.reconnects and resumption and resumption.origin and self._arguments.get("since") is None:
-                self._arguments["since"] = self._client.call(resumption.origin)
+                self._arguments["since"] = await call(resumption.origin)
             self._connection = connection
             self._request(self._client.patience())
         except BaseException:
             self._client.release(connection)
             raise
-
-    async def abegin(self) -> None:
-        """See `AwaitedCursor`. Only a stream that must first ask for its position needs a thread for that."""
-        resumption = self._call.resumption
-        if self._origin is not None or (resumption is not None and resumption.origin):
-            await asyncio.to_thread(self.begin)
-        else:
-            self.begin()
 
     async def afetch(self) -> Idle | None:
         """See `AwaitedCursor`. `fetch` never waits."""

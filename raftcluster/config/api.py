@@ -54,7 +54,7 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.arguments import check_deadline, to_count
-from raftcluster.internal.cursors import FellBehind, StreamCursor
+from raftcluster.internal.cursors import FellBehind, Query, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
 from raftcluster.machine import ReadTables
@@ -486,7 +486,9 @@ class Config:
         """Return the revision of the newest change of any key, or 0 if there has been none."""
         return self._host.query(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
-    arevision = twin(revision)
+    async def arevision(self, *, consistency: Consistency = "local") -> int:
+        """Do the same as `revision`, from asyncio."""
+        return await self._host.aquery(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
     def watch(self, prefix: str = "", since: int | None = None) -> Iteration[ConfigVersion]:
         """Follow the changes of the configuration.
@@ -531,12 +533,18 @@ class Config:
         if since is not None:
             check_revision(since)
 
-        def confirm(revision: int) -> None:
-            if revision > self.revision() and revision > (last := self.revision(consistency="linearizable")):
+        async def newest(query: Query, consistency: Consistency = "local") -> int:
+            return await query(lambda tables, _: read_revision(tables), consistency=consistency)
+
+        async def begin(query: Query) -> int:
+            return await newest(query) if since is None else since
+
+        async def confirm(query: Query, revision: int) -> None:
+            if revision > await newest(query) and revision > (last := await newest(query, "linearizable")):
                 raise Rejected(f"there is no revision {revision} yet", subject="watch", remedy=f"the newest is {last}")
 
-        def read(after: int, limit: int) -> ChangePage:
-            page = self._host.query(NAME, lambda tables, _: read_changes(tables, prefix, after, limit))
+        async def read(query: Query, after: int, limit: int) -> ChangePage:
+            page = await query(lambda tables, _: read_changes(tables, prefix, after, limit))
             if page is None:
                 raise FellBehind(
                     f"changes since revision {after} are no longer kept",
@@ -545,7 +553,7 @@ class Config:
                 )
             return page
 
-        return StreamCursor(self.revision if since is None else lambda: since, confirm, read)
+        return StreamCursor(self._host, NAME, begin, confirm, read)
 
 
 def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dict[int, bytes]]:

@@ -61,7 +61,12 @@ class RemoteConfig(ApiPart):
     effective, aeffective = CALLS.call("config.effective", Config.effective, right="change")
     entry, aentry = CALLS.call("config.entry", Config.entry, right="change")
     keys, akeys = CALLS.call("config.keys", Config.keys, right="change")
-    revision, arevision = CALLS.call("config.revision", Config.revision, right="read")
+    revision, arevision = CALLS.call(
+        "config.revision",
+        Config.revision,
+        run_in_loop=lambda node, **given: node.config.arevision(**given),
+        right="read",
+    )
     set, aset = CALLS.call("config.set", Config.set, prepare=_type_checked, right="change")
     delete, adelete = CALLS.call("config.delete", Config.delete, prepare=_type_checked, right="change")
     transact, atransact = CALLS.call("config.transact", Config.transact, prepare=_type_checked, right="change")
@@ -81,7 +86,11 @@ class RemoteConfig(ApiPart):
     schemas, aschemas = CALLS.call("config.schemas", Config.schemas, right="change")
     reports, areports = CALLS.call("config.reports", Config.reports, right="read")
     watch, awatch = CALLS.stream(
-        "config.watch", Config.watch, resumption=Resumption("revision", True, "config.revision"), right="change"
+        "config.watch",
+        Config.watch,
+        resumption=Resumption("revision", True, "config.revision"),
+        run_in_loop=lambda node, **given: node.config.awatch(**given),
+        right="change",
     )
     set_local, delete_local = RemoteLocal.set, RemoteLocal.delete
 

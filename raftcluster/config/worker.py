@@ -72,7 +72,7 @@ class WorkerConfig(RemoteConfig):
 
 
 class _PollingReconciler(ConfigReconciler):
-    """Asks for the revision at intervals: a watch would take a thread of the node for each worker."""
+    """Asks for the revision at intervals: at a node of release 0.2, a watch would take a thread for each worker."""
 
     def __init__(self, client: StreamClient) -> None:
         confirm = partial(client.call, "config.revision", consistency="linearizable")

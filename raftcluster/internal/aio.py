@@ -146,6 +146,8 @@ class AsyncIteration(Generic[T]):
         self._wake = TaskWake()
         self._open = True
         self._begun = False
+        self._beginning = asyncio.Lock()
+        """Of several tasks that share the iteration, only one finds its position."""
 
     def __aiter__(self) -> Self:
         return self
@@ -182,9 +184,10 @@ class AsyncIteration(Generic[T]):
         self.signal()
 
     async def _begin(self) -> None:
-        if not self._begun:
-            await self._awaited.abegin()
-            self._begun = True
+        async with self._beginning:
+            if not self._begun:
+                await self._awaited.abegin()
+                self._begun = True
 
 
 class Signalled(Protocol):

@@ -3,19 +3,26 @@
 A cursor holds a number, not a queue: it reads the following items page by page, and is woken when there are more. So it
 neither loses nor repeats items, however slow its reader is; one that is too slow for the items that are kept gets
 `FellBehind`.
+
+Each step is written once, as a coroutine. A task awaits it. A thread runs it with functions that block, so that it
+never suspends.
 """
 
 from __future__ import annotations
 
-import threading
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Final, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
-from raftcluster.internal.aio import Cursor, Idle
+from raftcluster.internal.aio import AwaitedCursor, Cursor, Idle
+from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.wakes import run_blocking
+from raftcluster.machine import ReadTables
 
+R = TypeVar("R")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 PAGE: Final = 100  # items read at once
 RETRY_SECONDS: Final = 0.2
@@ -27,30 +34,49 @@ class FellBehind(Rejected):
     code = "fell-behind"
 
 
+class Query(Protocol):
+    """Reads the tables of one state machine, as `Host.query` does."""
+
+    async def __call__(self, read: Callable[[ReadTables, int], T], *, consistency: Consistency = "local") -> T: ...
+
+
+class TwinCursor(Cursor[T_co], AwaitedCursor, Protocol[T_co]):
+    """A cursor that serves both threads and tasks."""
+
+
 class StreamCursor(Generic[T]):
-    """A `raftcluster.internal.aio.Cursor`. Its three functions may wait, and are called on any thread."""
+    """A `TwinCursor` over the items of a state machine of this node."""
 
     def __init__(
         self,
-        begin: Callable[[], int],
-        confirm: Callable[[int], None],
-        read: Callable[[int, int], tuple[Sequence[T], int]],
+        host: Host,
+        machine: str,
+        begin: Callable[[Query], Coroutine[Any, Any, int]],
+        confirm: Callable[[Query, int], Awaitable[None]],
+        read: Callable[[Query, int, int], Awaitable[tuple[Sequence[T], int]]],
     ) -> None:
-        """Make a cursor from the functions that read the state machine.
+        """Make a cursor from the functions that read the state machine. They await nothing but their `query`.
 
-        `begin()` returns the number after which to start. `confirm(number)` raises `Rejected` when the cluster has not
-        reached that number, and `Unavailable` when that is unknown. `read(after, limit)` returns items and the number
-        up to which they are complete, or raises `FellBehind`.
+        `begin(query)` returns the number after which to start. `confirm(query, number)` raises `Rejected` when the
+        cluster has not reached that number, and `Unavailable` when that is unknown. `read(query, after, limit)` returns
+        items and the number up to which they are complete, or raises `FellBehind`.
         """
-        self._begin, self._confirm, self._read = begin, confirm, read
+        self._host = host
+        self._machine = machine
+        self._begin = begin
+        self._confirm = confirm
+        self._read = read
         self._reached = 0
         self._confirmed = False
         self._buffer: deque[T] = deque()
-        self._lock = threading.Lock()  # a cancelled asyncio reader leaves its `fetch` running beside the next one
 
     def begin(self) -> None:
         """See `Cursor`."""
-        self._reached = self._begin()
+        self._reached = run_blocking(self._begin(self._query_blocking))
+
+    async def abegin(self) -> None:
+        """See `AwaitedCursor`."""
+        self._reached = await self._begin(self._query_in_loop)
 
     def passed(self) -> None:
         """Nothing is recorded."""
@@ -61,46 +87,74 @@ class StreamCursor(Generic[T]):
 
     def fetch(self) -> Idle | None:
         """See `Cursor`. Raises what `confirm` and `read` raise."""
-        with self._lock:
-            if self._buffer:
-                return None
-            if not self._confirmed:
-                try:
-                    self._confirm(self._reached)
-                except Unavailable:
-                    return Idle(RETRY_SECONDS)
-                self._confirmed = True
-            items, reached = self._read(self._reached, PAGE)
-            before, self._reached = self._reached, reached
-            self._buffer.extend(items)
-            return None if reached > before else Idle()
+        return run_blocking(self._fetch(self._query_blocking))
+
+    async def afetch(self) -> Idle | None:
+        """See `AwaitedCursor`. Raises what `confirm` and `read` raise."""
+        return await self._fetch(self._query_in_loop)
+
+    async def _fetch(self, query: Query) -> Idle | None:
+        if not self._confirmed:
+            try:
+                await self._confirm(query, self._reached)
+            except Unavailable:
+                return Idle(RETRY_SECONDS)
+            self._confirmed = True
+        before = self._reached
+        items, reached = await self._read(query, before, PAGE)
+        if self._reached != before:  # Another task that shares the cursor has loaded these items meanwhile.
+            return None
+        self._reached = reached
+        self._buffer.extend(items)
+        return None if reached > before else Idle()
+
+    async def _query_blocking(self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local") -> R:
+        return self._host.query(self._machine, read, consistency=consistency)
+
+    async def _query_in_loop(self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local") -> R:
+        return await self._host.aquery(self._machine, read, consistency=consistency)
 
 
 class ConsumerCursor(Generic[T]):
-    """A consumer's place in the stream that `items` reads, kept by the cluster.
+    """A `TwinCursor` with a consumer's place in the stream that `items` reads. The cluster keeps that place.
 
     Asking for the next item says that the one before is handled. After every `batch` of them, and when there is nothing
     more to take, the place is committed before anything else is delivered: this bounds what a crash repeats.
     """
 
     def __init__(
-        self, items: Cursor[T], position: Callable[[T], int], advance: Callable[[int], object], batch: int
+        self,
+        items: TwinCursor[T],
+        position: Callable[[T], int],
+        advance: Callable[[int], object],
+        aadvance: Callable[[int], Awaitable[object]],
+        batch: int,
     ) -> None:
-        """`position` is that of an item; `advance(position)` commits the place."""
-        self._items, self._position, self._advance, self._batch = items, position, advance, batch
+        """`position` returns that of an item. `advance(position)` commits the place, and `aadvance` is its twin."""
+        self._items = items
+        self._position = position
+        self._advance = advance
+        self._aadvance = aadvance
+        self._batch = batch
         self._delivered: int | None = None
-        self._handled = self._uncommitted = 0
-        """The last handled position, and the number of handled items since the last commit."""
-        self._lock = threading.Lock()  # as in `StreamCursor`
+        self._handled = 0
+        """This is the position of the last item that was handled."""
+        self._uncommitted = 0
+        """This many items were handled since the last commit."""
 
     def begin(self) -> None:
         """See `Cursor`."""
         self._items.begin()
 
+    async def abegin(self) -> None:
+        """See `AwaitedCursor`."""
+        await self._items.abegin()
+
     def passed(self) -> None:
         """See `Cursor`."""
         if self._delivered is not None:
-            self._handled, self._delivered = self._delivered, None
+            self._handled = self._delivered
+            self._delivered = None
             self._uncommitted += 1
 
     def take(self) -> T | None:
@@ -112,13 +166,31 @@ class ConsumerCursor(Generic[T]):
 
     def fetch(self) -> Idle | None:
         """See `Cursor`."""
-        with self._lock:
-            idle = None if self._uncommitted >= self._batch else self._items.fetch()
-            if self._uncommitted >= self._batch or (idle is not None and self._uncommitted):
-                try:
-                    self._advance(self._handled)
-                except (Unavailable, OutcomeUnknown):
-                    return Idle(RETRY_SECONDS)
-                self._uncommitted = 0
-                return None
-            return idle
+
+        async def blocking_fetch() -> Idle | None:
+            return self._items.fetch()
+
+        async def blocking_advance(position: int) -> None:
+            self._advance(position)
+
+        return run_blocking(self._fetch(blocking_fetch, blocking_advance))
+
+    async def afetch(self) -> Idle | None:
+        """See `AwaitedCursor`."""
+        return await self._fetch(self._items.afetch, self._aadvance)
+
+    async def _fetch(
+        self, fetch: Callable[[], Awaitable[Idle | None]], advance: Callable[[int], Awaitable[object]]
+    ) -> Idle | None:
+        if self._uncommitted < self._batch:
+            idle = await fetch()
+            if idle is None or not self._uncommitted:
+                return idle
+        handled = self._handled
+        try:
+            await advance(handled)
+        except (Unavailable, OutcomeUnknown):
+            return Idle(RETRY_SECONDS)
+        if self._handled == handled:  # Otherwise another task that shares the cursor has handled more meanwhile.
+            self._uncommitted = 0
+        return None

@@ -11,7 +11,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.arguments import to_count
-from raftcluster.internal.cursors import ConsumerCursor, FellBehind, StreamCursor
+from raftcluster.internal.cursors import ConsumerCursor, FellBehind, Query, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import milliseconds
 from raftcluster.notifications.machine import (
@@ -172,7 +172,10 @@ class Notifications:
         check_consumer(consumer)
         return self._host.query(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
-    acursor = twin(cursor)
+    async def acursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
+        """Do the same as `cursor`, from asyncio."""
+        check_consumer(consumer)
+        return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
     def advance(self, consumer: str, position: int) -> None:
         """Record that `consumer` has handled everything up to `position`. Subscriptions do this themselves.
@@ -183,7 +186,11 @@ class Notifications:
         check_position(position)
         self._host.propose(NAME, ["advance", consumer, position])
 
-    aadvance = twin(advance)
+    async def aadvance(self, consumer: str, position: int) -> None:
+        """Do the same as `advance`, from asyncio."""
+        check_consumer(consumer)
+        check_position(position)
+        await self._host.apropose(NAME, ["advance", consumer, position])
 
     def seek(self, consumer: str, position: int) -> None:
         """Have the next subscription of `consumer` begin after `position`, which may be before or after its place."""
@@ -218,27 +225,35 @@ class Notifications:
         if consumer is not None:
             check_consumer(consumer)
 
-        def begin() -> int:
-            start = None if consumer is None else self.cursor(consumer)
-            if start is None:
-                start = self._host.query(NAME, lambda tables, _: read_dropped(tables)) if since is None else since
-            return start
+        async def begin(query: Query) -> int:
+            if consumer is not None:
+                place = await query(lambda tables, _: read_cursor(tables, consumer), consistency="linearizable")
+                if place is not None:
+                    return place
+            return await query(lambda tables, _: read_dropped(tables)) if since is None else since
 
-        items = StreamCursor(begin, self._confirm, self._read)
+        items = StreamCursor(self._host, NAME, begin, _confirm, _read)
         if consumer is None:
             return items
-        return ConsumerCursor(items, attrgetter("position"), partial(self.advance, consumer), batch)
+        advance = partial(self.advance, consumer)
+        aadvance = partial(self.aadvance, consumer)
+        return ConsumerCursor(items, attrgetter("position"), advance, aadvance, batch)
 
-    def _confirm(self, position: int) -> None:
-        if position > self.last() and position > (last := self.last(consistency="linearizable")):
-            raise Rejected(f"there is no position {position} yet", subject="position", remedy=f"the newest is {last}")
 
-    def _read(self, after: int, limit: int) -> NotificationPage:
-        page = self._host.query(NAME, partial(read_page, after=after, limit=limit))
-        if page is None:
-            raise FellBehind(
-                f"notifications after position {after} were dropped, there were too many",
-                subject="notifications",
-                remedy="seek to where to go on",
-            )
-        return page
+async def _confirm(query: Query, position: int) -> None:
+    async def newest(consistency: Consistency) -> int:
+        return await query(lambda tables, _: read_last(tables), consistency=consistency)
+
+    if position > await newest("local") and position > (last := await newest("linearizable")):
+        raise Rejected(f"there is no position {position} yet", subject="position", remedy=f"the newest is {last}")
+
+
+async def _read(query: Query, after: int, limit: int) -> NotificationPage:
+    page = await query(partial(read_page, after=after, limit=limit))
+    if page is None:
+        raise FellBehind(
+            f"notifications after position {after} were dropped, there were too many",
+            subject="notifications",
+            remedy="seek to where to go on",
+        )
+    return page

@@ -8,11 +8,13 @@ from typing import Any, Final
 
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable
-from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration
+from raftcluster.calls.remote_stream import AsyncRemoteIteration, Origin, RemoteCursor, RemoteIteration, StreamClient
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Iteration
 from raftcluster.internal.cursors import ConsumerCursor, FellBehind
+from raftcluster.internal.read_slots import ReadSlots
 from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
@@ -22,8 +24,19 @@ def _follow(node: Any, since: int | None = None) -> Any:
     return node.notifications.subscribe(since=since)
 
 
+def _afollow(node: Any, since: int | None = None) -> Any:
+    return node.notifications.asubscribe(since=since)
+
+
 _FOLLOW: Final = CALLS.add(
-    Call("notifications.follow", run=_follow, right="read", is_stream=True, resumption=Resumption("position"))
+    Call(
+        "notifications.follow",
+        run=_follow,
+        run_in_loop=_afollow,
+        right="read",
+        is_stream=True,
+        resumption=Resumption("position"),
+    )
 )
 
 
@@ -34,10 +47,20 @@ class RemoteNotifications(ApiPart):
     publish, apublish = CALLS.call("notifications.publish", Notifications.publish, right="change")
     acknowledge, aacknowledge = CALLS.call("notifications.acknowledge", Notifications.acknowledge, right="change")
     last, alast = CALLS.call("notifications.last", Notifications.last, right="read")
-    cursor, acursor = CALLS.call("notifications.cursor", Notifications.cursor, right="read")
+    cursor, acursor = CALLS.call(
+        "notifications.cursor",
+        Notifications.cursor,
+        run_in_loop=lambda node, **given: node.notifications.acursor(**given),
+        right="read",
+    )
     advance, aadvance = CALLS.call("notifications.advance", Notifications.advance, right="change")
     seek, aseek = CALLS.call("notifications.seek", Notifications.seek, right="change")
     forget, aforget = CALLS.call("notifications.forget", Notifications.forget, right="change")
+
+    def __init__(self, client: StreamClient) -> None:
+        super().__init__(client)
+        self._commits = ReadSlots()
+        """The node refuses a client that has too many calls under way, so subscriptions take turns to commit."""
 
     def subscribe(self, consumer: str | None = None, *, since: int | None = None, batch: int = 1) -> Iteration[Value]:
         """See `Notifications.subscribe`."""
@@ -60,6 +83,12 @@ class RemoteNotifications(ApiPart):
             return RemoteCursor(self._client, _FOLLOW, {"since": since}), None
         if batch < 1:
             raise Rejected(f"a batch of {batch}", subject="batch", remedy="1 or more")
-        remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, partial(self.cursor, consumer))
+
+        async def aadvance(position: int) -> None:
+            async with self._commits.take(is_local=False, deadline=limits.CALL_SECONDS):
+                await self.aadvance(consumer, position)
+
+        place = Origin("notifications.cursor", {"consumer": consumer})
+        remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, place)
         advance = partial(self.advance, consumer)
-        return remote, ConsumerCursor(remote, itemgetter("position"), advance, batch)
+        return remote, ConsumerCursor(remote, itemgetter("position"), advance, aadvance, batch)

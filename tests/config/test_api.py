@@ -18,8 +18,8 @@ from raftcluster.config.rules import CyclicValue, Forgotten, NodeLocal, Revision
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import cursors as stream
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, Iteration
-from raftcluster.internal.cursors import FellBehind, StreamCursor
+from raftcluster.internal.aio import Iteration
+from raftcluster.internal.cursors import FellBehind
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 
@@ -411,27 +411,34 @@ def test_an_asynchronous_watch(config: Config) -> None:
     assert asyncio.run(follow()) == list(range(50))
 
 
-def test_cancelling_a_step_of_an_asynchronous_watch_loses_nothing() -> None:
-    """The cancelled step's read continues in its thread; the next step must get its result."""
-    change = ConfigVersion("a", 1, 5, "", "", "mx1", 0, 1)
-    reading, go_on = threading.Event(), threading.Event()
+@pytest.mark.parametrize("is_cancelled", [True, False], ids=["one is cancelled", "both go on"])
+def test_two_steps_of_an_asynchronous_watch_that_read_at_once_lose_and_repeat_nothing(
+    config: Config, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+) -> None:
+    config.set("a", 1)
+    config.set("a", 2)
+    aquery = config._host.aquery
 
-    def read(after: int, limit: int) -> tuple[list[ConfigVersion], int]:
-        reading.set()
-        assert go_on.wait(60)
-        return [change] if after == 0 else [], 1
+    async def answer_late(*arguments: Any, **options: Any) -> Any:
+        answer = await aquery(*arguments, **options)
+        await asyncio.sleep(0)
+        return answer
 
-    async def follow() -> ConfigVersion:
-        watch = AsyncIteration(StreamCursor(lambda: 0, lambda revision: None, read))
-        cancelled = asyncio.ensure_future(watch.__anext__())
-        await asyncio.to_thread(reading.wait, 60)
-        cancelled.cancel()
-        following = asyncio.ensure_future(watch.__anext__())
-        await asyncio.sleep(0)  # it has found nothing to take, and reads after the first one
-        go_on.set()
-        return await asyncio.wait_for(following, 60)
+    async def follow() -> list[int]:
+        async with config.awatch(since=0) as watch:
+            first = asyncio.ensure_future(anext(watch))
+            second = asyncio.ensure_future(anext(watch))
+            await asyncio.sleep(0)  # Both have found nothing to take, and read.
+            if is_cancelled:
+                first.cancel()
+                changes = [await second, await anext(watch)]
+            else:
+                changes = [await first, await second]
+            config.set("a", 3)
+            return [each.revision for each in [*changes, await anext(watch)]]
 
-    assert asyncio.run(follow()) == change
+    monkeypatch.setattr(config._host, "aquery", answer_late)
+    assert asyncio.run(follow()) == [1, 2, 3]
 
 
 def test_an_asynchronous_watch_may_outlive_its_loop(config: Config) -> None:

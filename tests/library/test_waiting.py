@@ -15,7 +15,8 @@ import pytest
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
 from raftcluster.calls.remote_lines import CHANGES
 from raftcluster.events.system_log import SystemLog
-from raftcluster.internal.lines import POLL_SECONDS, Lines
+from raftcluster.internal.lines import POLL_SECONDS, Lines, Outlook
+from raftcluster.internal.read_slots import READS_AT_ONCE
 from raftcluster.objects import Delivery, Dict, Queue, read
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows
@@ -27,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 LONG = 4 * PATIENCE_SECONDS
 """A waiter that is not woken makes its test fail before this limit lets it try again."""
 OWN_THREADS = 2
-"""The node may start so many threads for its own work during a test, such as the one for its workers' facts."""
+"""The node may start this many threads for its own work during a test, such as the one for its workers' facts."""
 
 
 class Jobs(Queue[int], name="jobs"): ...
@@ -140,6 +141,29 @@ def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
     run_without_threads(work)
 
 
+def test_waiters_who_can_all_be_served_leave_room_for_other_reads() -> None:
+    lines = Lines()
+    under_way: set[object] = set()
+    crowds: list[int] = []
+
+    async def look() -> Outlook:
+        return Outlook(free=1000)
+
+    async def attempt(is_repeated: bool) -> bool:
+        under_way.add(asyncio.current_task())
+        crowds.append(len(under_way))
+        await asyncio.sleep(0)
+        under_way.remove(asyncio.current_task())
+        return True
+
+    async def work() -> None:
+        await asyncio.gather(*(lines.await_("line", LONG, look, attempt) for _ in range(200)))
+
+    run_without_threads(work)
+    assert len(crowds) == 200
+    assert 1 < max(crowds) <= READS_AT_ONCE // 2
+
+
 def test_many_watches_and_reads_take_no_thread(host: Node | Worker) -> None:
     notes = Notes(host)
 
@@ -154,6 +178,36 @@ def test_many_watches_and_reads_take_no_thread(host: Node | Worker) -> None:
             assert await asyncio.gather(*(notes.aget("watched") for _ in range(200))) == [7] * 200
             assert await host.aquery("lease", lambda tables, _: tables.get("leases", b"none")) is None
             assert threading.active_count() <= threads + OWN_THREADS
+
+    run_without_threads(work)
+
+
+def test_many_watches_of_the_configuration_and_subscriptions_take_no_thread(host: Node | Worker) -> None:
+    """There are more of them than a node has threads for streams, or takes calls of one worker."""
+    last = host.notifications.last()
+    consumers = [f"{type(host).__name__}-{number}".lower() for number in range(100)]
+
+    async def work() -> None:
+        threads = threading.active_count()
+        async with AsyncExitStack() as stack:
+            streams = [host.config.awatch("watched/") for _ in range(100)]
+            streams += [host.notifications.asubscribe(each, since=last) for each in [None, *consumers]]
+            await asyncio.gather(*map(stack.enter_async_context, streams))
+            items = asyncio.gather(*map(anext, streams))
+            host.config.set("watched/key", last)
+            host.notifications.publish("info", "news")
+            found = [each if isinstance(each, dict) else each._asdict() for each in await items]
+            assert [each["key"] for each in found[:100]] == ["watched/key"] * 100
+            assert [each["text"] for each in found[100:]] == ["news"] * 101
+            assert threading.active_count() <= threads + OWN_THREADS + 1  # One has served `set` and `publish`.
+
+            waits = [asyncio.ensure_future(anext(each)) for each in streams]
+            for consumer in consumers:
+                while await host.notifications.acursor(consumer) != last + 1:
+                    await asyncio.sleep(POLL_SECONDS)
+            assert not any(each.done() for each in waits)
+            for each in waits:
+                each.cancel()
 
     run_without_threads(work)
 

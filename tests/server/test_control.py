@@ -157,7 +157,7 @@ def test_wrong_arguments_are_rejected(client: Client) -> None:
         client.call("config.get", name="x")
 
 
-def test_changes_are_streamed_until_the_client_closes(client: Client, node: LocalNode) -> None:
+def test_changes_are_streamed_until_the_client_closes(client: Client, server: ControlServer) -> None:
     client.config.set("a/1", "old")
     changes = client.config.watch("a/", since=0)
     assert next(changes)["value"] == "old"
@@ -165,7 +165,7 @@ def test_changes_are_streamed_until_the_client_closes(client: Client, node: Loca
     client.config.set("a/1", "new")
     assert next(changes)["value"] == "new"
     changes.close()
-    eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-control-stream"])
+    eventually(lambda: not server._tasks)
 
 
 def test_status_is_streamed(client: Client, node: LocalNode) -> None:
@@ -202,9 +202,7 @@ def test_closing_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: 
 
     follower = threading.Thread(target=follow)
     follower.start()
-    eventually(
-        lambda: [each for each in set(threading.enumerate()) - before if each.name == "raftcluster-control-stream"]
-    )
+    eventually(lambda: server._tasks)
     server.close()
     follower.join(60)
     assert len(ended) == 1 and isinstance(ended[0], OutcomeUnknown)

@@ -394,7 +394,7 @@ def test_a_watch_that_fell_behind_raises_its_own_class(node: LocalNode, worker: 
     def late(*_: Any, **__: Any) -> Any:
         raise error
 
-    node.config.watch = late  # type: ignore[method-assign]
+    node.config.awatch = late  # type: ignore[method-assign]
     with pytest.raises(FellBehind):
         next(worker.config.watch("a/", since=0))
 
@@ -528,7 +528,7 @@ def test_closing_leaves_nothing_behind(node: LocalNode, tmp_path: Path) -> None:
     watch = worker.config.watch("a/")
     thread = threading.Thread(target=lambda: list(_until_error(watch)))
     thread.start()
-    eventually(lambda: server._streaming == 1)
+    eventually(lambda: server._tasks)
     worker.close()
     thread.join(60)
     server.close()
@@ -624,7 +624,7 @@ def test_a_number_used_twice_ends_the_connection(node: LocalNode, server: Worker
     with Raw(server.path) as raw:
         raw.say([1, "config.watch", {"since": 0}, None], [1, "config.keys", {}, None])
         assert raw.is_hung_up()
-    eventually(lambda: server._streaming == 0, what="its stream ends")
+    eventually(lambda: not server._tasks, what="its stream ends")
 
 
 def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -692,7 +692,7 @@ def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServ
         assert raw.hear()[0] == 3, "who says that he has taken more than there was is not believed"
         raw.say([1, "cancel", None, None])
         assert raw.hear() == [1, protocol.END, None]
-    eventually(lambda: server._streaming == 0)
+    eventually(lambda: not server._tasks)
 
 
 @pytest.mark.parametrize("how", ["cancelled", "gone"])
@@ -711,7 +711,7 @@ def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) ->
 
 def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
     with Raw(server.path) as raw, no_more_threads():
-        raw.say([1, "config.watch", {"since": 0}, None])
+        raw.say([1, "config.log", {}, None])
         number, kind, value = raw.hear()
         assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable") and "new thread" in value["message"]
         assert server._streaming == 0
@@ -759,8 +759,9 @@ def test_streams_and_calls_are_bounded(
     monkeypatch.setattr(server if bound == "streams" else call_server, bound, 2)
     held = threading.Event()
     node.config.keys = lambda *_: held.wait(60) and []  # type: ignore[method-assign, assignment]
+    monkeypatch.setattr(node.config, "log", node.config.keys)
     method: Callable[[int], list[Any]] = lambda number: (  # noqa: E731
-        [number, "config.watch", {"since": 0}, None] if what == "streams" else [number, "config.keys", {}, None]
+        [number, "config.log", {}, None] if what == "streams" else [number, "config.keys", {}, None]
     )
     with Raw(server.path) as raw:
         raw.say(*(method(number) for number in (1, 2, 3)))
