@@ -60,7 +60,8 @@ class Leases:
         A lease is not reentrant. A thread or task that asks for one that it holds is treated like any other.
 
         Args:
-            name: The name of the lease, which is the same on all nodes.
+            name: The name of the lease, which is the same on all nodes. It has up to 200 ASCII letters, digits and
+                `_ . / @ -`, and begins with a letter or digit.
             seconds: The lease's term. If its holder dies, the work stops for at most this long. The lease is renewed
                 after a third of the term.
             at_least: Others do not get the lease for this many seconds after it was acquired, even if it is released

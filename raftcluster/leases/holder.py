@@ -33,7 +33,7 @@ from typing import Final, Self
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
-from raftcluster.internal import limits
+from raftcluster.internal import forks, limits
 from raftcluster.internal.completions import Submit, complete
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.host import Host
@@ -68,7 +68,8 @@ def _current_caller() -> object:
 class Lease:
     """One holder's claim to a lease, as `node.lease(...)` returns it.
 
-    While the lease is held, a thread renews it. After a release or a loss, it may be acquired again.
+    While the lease is held, a thread renews it. That goes on until `release`, even if the program drops this object.
+    After a release or a loss, it may be acquired again. In a forked process it is not held: it stays with the parent.
 
     Only one thread at a time may use `acquire`, `release` and `with`. Any thread may use `held`, `check`, `token` and
     `wait_lost`. From asyncio, use `aacquire`, `arelease` and `async with`, which wait in the loop, without a thread.
@@ -122,6 +123,9 @@ class Lease:
         self._closed = False
         self._awaits_release = False
         """True from an acquisition until the first call of `release`, also if the lease is lost in between."""
+        self._is_inherited = False
+        """True in a process that was forked while its parent held the lease."""
+        forks.on_fork(self, Lease._on_fork)
 
     # ---- the holder's side
 
@@ -138,9 +142,10 @@ class Lease:
         """The fencing token: a number that is greater than that of every earlier holder.
 
         Pass it to whatever the job writes to, which should refuse a smaller one than it has seen before. Reading it
-        raises `LeaseLost` if the lease is not held.
+        raises `LeaseLost` if the lease is not held. A process that was forked while it was held can still read it.
         """
-        self.check()
+        if not self._is_inherited:
+            self.check()
         return self._token
 
     @property
@@ -172,6 +177,9 @@ class Lease:
         quorum, and a restart of a worker's node. A call to the cluster that is under way at the end may take until its
         deadline.
 
+        If a signal's handler raises meanwhile, as Ctrl-C does, a lease that the call has got is released. Without a
+        quorum, that lease ends with its term.
+
         Args:
             wait: The seconds to wait while another holder has it. With 0 there is one attempt. The default is the
                 `wait` that was given to `node.lease`.
@@ -189,7 +197,12 @@ class Lease:
         seconds = self._seconds_to_wait(wait)
         self._warn_of_waiting_for_itself(seconds)
         with exempt_from_once():
-            return self._lines.wait(self.name, seconds, self._look, self._attempt)
+            try:
+                return self._lines.wait(self.name, seconds, self._look, self._attempt)
+            except BaseException:
+                if self.held:  # The caller will not learn that it has the lease, which would be renewed for ever.
+                    self.release()
+                raise
 
     def release(self) -> bool:
         """Give the lease up, so that others can have it once `at_least` has passed.
@@ -283,6 +296,19 @@ class Lease:
         self._lose("the node was closed")
         self._join()
 
+    def _on_fork(self) -> None:
+        """Stop holding the lease in a forked process, which would not learn when its parent releases or loses it."""
+        if not self._lost.is_set():
+            self._is_inherited = True
+            self._why = "this process is a fork, and the lease stays with its parent"
+        # The parent's threads do not exist here, so a lock that one of them had taken would never become free.
+        self._lock = threading.Lock()
+        self._wake = threading.Event()
+        self._lost = threading.Event()
+        self._lost.set()
+        self._renewer = None
+        self._awaits_release = False
+
     # ---- acquiring
 
     def _check_not_held(self) -> None:
@@ -314,7 +340,7 @@ class Lease:
     def _attempt(self, is_repeated: bool) -> bool:
         """Ask for the lease once, and return whether it is held now. A grant that is of no use is given back."""
         try:
-            token, _ = self._host.propose(NAME, self._request(is_repeated))
+            token = self._ask(self._request(is_repeated))
         except Rejected as error:
             if error.code != LeaseHeld.code:
                 raise
@@ -324,9 +350,24 @@ class Lease:
             is_held = self._start(self._first_asked, token)
         finally:
             if not is_held:
+                self._lose("its acquisition was interrupted", notify=False)
                 with contextlib.suppress(RaftclusterError):  # The lease then ends with its term.
                     self._host.propose(NAME, ["release", self.name, token])
         return is_held
+
+    def _ask(self, request: Value) -> int:
+        """Send the request for the lease, and return the token. If the wait is interrupted, give the grant back."""
+        send = partial(self._host.propose, NAME, request, id=request_id(None))
+        try:
+            token, _ = send()
+        except RaftclusterError:
+            raise
+        except BaseException:  # A signal's handler has raised this.
+            with contextlib.suppress(RaftclusterError):  # A lease that was granted then ends with its term.
+                token, _ = send()  # The same request id gets the same answer.
+                self._host.propose(NAME, ["release", self.name, token])
+            raise
+        return int(token)
 
     async def _aattempt(self, is_repeated: bool) -> bool:
         """Do the same as `_attempt`, from asyncio. A lease that is granted after a cancellation is released."""

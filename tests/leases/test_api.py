@@ -74,6 +74,14 @@ def test_a_with_block_holds_the_lease(leases: Leases) -> None:
         assert lease.token == 2
 
 
+def test_the_names_of_leases_are_as_the_reference_says(leases: Leases) -> None:
+    with leases("0_./@-".ljust(200, "a")) as lease:
+        assert lease.held
+    for name in ("/locks/job", "lock:job", "a" * 201):
+        with pytest.raises(Rejected, match="is no name of a lease"):
+            leases(name)
+
+
 def test_a_lease_is_released_when_the_job_fails(leases: Leases) -> None:
     with pytest.raises(ZeroDivisionError), leases("job"):
         raise ZeroDivisionError
