@@ -14,24 +14,29 @@ names begin with two underscores. The later public ones are marked as `added`, a
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
+from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.completions import complete
 from raftcluster.internal.lines import POLL_SECONDS, Outlook
 from raftcluster.objects.definition import NOT_ENABLED
 from raftcluster.objects.handle import Handle
-from raftcluster.objects.methods import added, command, read
+from raftcluster.objects.methods import BoundMethod, added, command, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 from raftcluster.objects.twins import has_twin
+
+log = logging.getLogger("raftcluster.objects")
 
 V = TypeVar("V")
 
@@ -47,6 +52,12 @@ _PAGE_LETTERS: Final = 50
 """One read returns at most this many dead letters, so that they fit a worker's frame."""
 _TIMED_OUT: Final = "not acknowledged in time"
 """This is the reason of a dead letter whose last attempt has ended without a call of `fail`."""
+_UNREADABLE: Final = "this version of the program cannot read the item"
+"""This is the reason of an attempt in which `get` has passed over the item."""
+_UNREADABLE_SECONDS: Final = 60.0
+"""An item that `get` has passed over is ready again after this long."""
+_DELIVERED_BYTES: Final = limits.RESULT_BYTES - 100
+"""A packed item of up to this size leaves room for the rest of its `Delivery`. Only `upgrade=` makes a larger one."""
 
 
 class QueueFull(Rejected):
@@ -121,8 +132,8 @@ class Queue(Replicated, Generic[V]):
     lowest priority number come first, and among these the oldest. An item that has used up the attempts which
     `schedule` gave it is kept as a dead letter. `len` counts the ready, delayed and taken items, but no dead letters.
 
-    `schedule`, `fail`, `retry`, `discard` and `clear` raise `Rejected` with the code `not-enabled` while a member of
-    the cluster runs release 0.2.
+    `schedule`, `fail`, `give_back`, `retry`, `discard` and `clear` raise `Rejected` with the code `not-enabled` while a
+    member of the cluster runs release 0.2.
     """
 
     errors = (QueueFull,)
@@ -209,10 +220,10 @@ class Queue(Replicated, Generic[V]):
             The delivery, or None if no item is ready.
 
         Raises:
-            Rejected: An item is ready, and `lifetime` is negative.
+            Rejected: An item is ready, and `lifetime` is negative. Or the first item cannot be read, as when
+                `upgrade=` fails on it. Only `get` passes over such an item.
         """
-        for _, number in list(islice(self._overdue(), _RETURNED_ITEMS)):
-            self._place(number, replace(self._states[number], returns=None))
+        self.__return_overdue()
         for priority, number in self._ready:
             attempt = self._states[number].attempts + 1
             self._place(number, _State(priority, attempt, self._after(lifetime)))
@@ -225,6 +236,9 @@ class Queue(Replicated, Generic[V]):
 
         The waiter is woken by the change. It goes on waiting through an election, a time without a quorum, and a
         restart of a worker's node. A call to the cluster that is under way at the end may take until its deadline.
+
+        An item that cannot be read, as when `upgrade=` fails on it, is passed over with a warning in the log. That
+        counts as a failed attempt, and the item is ready again after a minute.
 
         This method is for handles. A command uses `take`, because no item can arrive while a command or read runs. If
         `get` finds no item there, it does not wait.
@@ -243,7 +257,17 @@ class Queue(Replicated, Generic[V]):
         """
 
         def attempt(is_repeated: bool) -> Delivery[V] | None:
-            return self.take(lifetime) if is_repeated or self.is_ready() else None
+            if not (is_repeated or self.is_ready()):
+                return None
+            try:
+                return self.take(lifetime)
+            except Rejected as error:
+                if not isinstance(self._context, Handle):
+                    raise
+                with _instead_of_not_enabled(error):
+                    while isinstance(taken := self.__take_or_pass_over(lifetime), int):
+                        self.__warn_of_unreadable(taken, error)
+                return taken
 
         seconds = _to_seconds(wait)
         if isinstance(self._context, Handle):
@@ -264,10 +288,19 @@ class Queue(Replicated, Generic[V]):
         async def attempt(is_repeated: bool) -> Delivery[V] | None:
             if not (is_repeated or await self.is_ready.acall()):
                 return None
-            delivery: Delivery[V] | None = await complete(
-                lambda done: self.take.submit(done, lifetime), lambda taken: partial(self.__submit_give_back, taken)
-            )
+            try:
+                delivery: Delivery[V] | None = await take_by(self.take)
+            except Rejected as error:
+                with _instead_of_not_enabled(error):
+                    while isinstance(taken := await take_by(self.__take_or_pass_over), int):
+                        self.__warn_of_unreadable(taken, error)
+                delivery = taken
             return delivery
+
+        async def take_by(method: BoundMethod[[float], Any]) -> Any:
+            return await complete(
+                lambda done: method.submit(done, lifetime), lambda taken: partial(self.__submit_give_back, taken)
+            )
 
         if not isinstance(self._context, Handle):
             return await attempt(False)  # This raises, because a command or read cannot await.
@@ -332,27 +365,62 @@ class Queue(Replicated, Generic[V]):
         return True
 
     @added
+    @command
+    def give_back(self, id: int, attempt: int) -> bool:
+        """Make a taken item ready at once, because its worker stops. This attempt does not count for `max_attempts`.
+
+        Args:
+            id: The `id` of the delivery.
+            attempt: The `attempt` of the delivery.
+
+        Returns:
+            True if the item is ready now, and False if it is gone, is a dead letter, has been taken again, or has
+            failed or been given back in this attempt already.
+        """
+        state = self.__state_in_attempt(id, attempt)
+        if state is None or state.attempts == 0:
+            return False
+        self.__failures[id] = _Failure(attempt, "")
+        self.__give_back(id, attempt)
+        return True
+
+    @added
     @has_twin
     def dead_letters(self) -> Iterator[DeadLetter[V]]:
         """Iterate over the dead letters, from the oldest to the newest. The loop may `retry` or `discard` them.
 
         They are fetched page by page. Items that die after the loop has begun are left out.
+
+        Raises:
+            Rejected: Some items cannot be read, as when `upgrade=` fails on them. It comes after all other dead
+                letters, and names the ids.
         """
         until = self.now
         after = (0.0, 0)
+        unreadable = []
         while page := self.__dead_page(after, until):
-            yield from page
-            after = (page[-1].time, page[-1].id)
+            for time, number, letter in page:
+                after = (time, number)
+                if letter is None:
+                    unreadable.append(number)
+                else:
+                    yield letter
+        self.__report_unreadable(unreadable)
 
     @added
     async def adead_letters(self) -> AsyncIterator[DeadLetter[V]]:
         """Do the same as `dead_letters`, for `async for`."""
         until = await self._context.aread([".time", []]) / 1000
         after = (0.0, 0)
+        unreadable = []
         while page := await self.__dead_page.acall(after, until):
-            for letter in page:
-                yield letter
-            after = (page[-1].time, page[-1].id)
+            for time, number, letter in page:
+                after = (time, number)
+                if letter is None:
+                    unreadable.append(number)
+                else:
+                    yield letter
+        self.__report_unreadable(unreadable)
 
     @added
     @command
@@ -462,8 +530,13 @@ class Queue(Replicated, Generic[V]):
                 return Outlook(*await self.__outlook.acall())
         return Outlook(int(await self.is_ready.acall()), POLL_SECONDS)
 
-    def __submit_give_back(self, delivery: Delivery[V], done: Callable[[Any, RaftclusterError | None], None]) -> None:
+    def __submit_give_back(
+        self, delivery: Delivery[V] | int, done: Callable[[Any, RaftclusterError | None], None]
+    ) -> None:
         """Send the command that gives back a delivery which no taker has seen. `done` gets its outcome."""
+        if isinstance(delivery, int):  # This is the id of an item that was passed over, so nothing was taken.
+            done(None, None)
+            return
 
         def on_outcome(result: None, error: RaftclusterError | None) -> None:
             if error is None or error.code != NOT_ENABLED:
@@ -484,6 +557,42 @@ class Queue(Replicated, Generic[V]):
         if limit := self.__limits.get(id):
             self.__limits[id] = replace(limit, last_attempt=limit.last_attempt + 1)
         self._place(id, replace(state, returns=None))
+
+    # ---- items that cannot be read
+
+    @command
+    def __take_or_pass_over(self, lifetime: float) -> Delivery[V] | int | None:
+        """Do the same as `take`. But if the first item cannot be read, let its attempt fail, and return its id."""
+        self.__return_overdue()
+        for priority, number in islice(self._ready, 1):
+            if not self.__is_readable(number):
+                state = _State(priority, self._states[number].attempts + 1)
+                delay = 0.0 if self.__is_last_attempt(number, state) else _UNREADABLE_SECONDS
+                self.__failures[number] = _Failure(state.attempts, _UNREADABLE)
+                self._place(number, replace(state, returns=self.now + delay))
+                return number
+        return self.take(lifetime)
+
+    def __is_readable(self, id: int) -> bool:
+        """Return whether the stored item can be turned into a value that has the queue's type and fits a result."""
+        items = self._items._type
+        row = self._context.get(items.to_key(id))
+        assert row is not None
+        try:
+            return len(pack(items._value.encode(items.from_row(row)))) <= _DELIVERED_BYTES
+        except Exception:  # noqa: BLE001 - The program's `upgrade=` and `__post_init__` may raise anything.
+            return False
+
+    def __warn_of_unreadable(self, id: int, error: Rejected) -> None:
+        text = "item %d of %s cannot be read, and was passed over (take has raised: %s); %s"
+        log.warning(text, id, self.name, error, "correct upgrade= or the item's class, or acknowledge the item")
+
+    def __report_unreadable(self, ids: list[int]) -> None:
+        """Raise `Rejected` if there are ids of dead letters that cannot be read."""
+        if ids:
+            listed = ", ".join(map(str, ids[:_PAGE_LETTERS]))
+            text = f"{len(ids)} of the dead letters of {self.name} cannot be read, beginning with the ids {listed}"
+            raise Rejected(text, subject=self.name, remedy="correct upgrade= or the item's class, or discard them")
 
     # ---- attempts and dead letters
 
@@ -521,14 +630,20 @@ class Queue(Replicated, Generic[V]):
         return len(self._items) - self.__count_dead()
 
     @read
-    def __dead_page(self, after: tuple[float, int], until: float) -> list[DeadLetter[V]]:
-        """Return the next dead letters after the one with this time and id, as far as they have died by `until`."""
+    def __dead_page(self, after: tuple[float, int], until: float) -> list[tuple[float, int, DeadLetter[V] | None]]:
+        """Return the next dead letters after the one with this time and id, as far as they have died by `until`.
+
+        Each comes with its time and its id, and is None if its item cannot be read.
+        """
         last_time, last_id = after
         keys = self.__deaths.keys(start=(last_time, last_id + 1), stop=(min(until, self.now), math.inf))
         page = []
         for time, number in islice(keys, _PAGE_LETTERS):
             state = self._states[number]
-            page.append(DeadLetter(self._items[number], number, state.attempts, self.__reason(number, state), time))
+            letter = None
+            if self.__is_readable(number):
+                letter = DeadLetter(self._items[number], number, state.attempts, self.__reason(number, state), time)
+            page.append((time, number, letter))
         return page
 
     # ---- rows
@@ -564,6 +679,11 @@ class Queue(Replicated, Generic[V]):
             self.__remove(number)
         return last if len(ids) == _CLEARED_ITEMS else None
 
+    def __return_overdue(self) -> None:
+        """List the first items as ready whose delay or lifetime has ended."""
+        for _, number in list(islice(self._overdue(), _RETURNED_ITEMS)):
+            self._place(number, replace(self._states[number], returns=None))
+
     def _overdue(self) -> Iterator[tuple[float, int]]:
         """Iterate over the keys in `_taken` whose time of return has come."""
         return self._taken.keys(stop=(self.now, math.inf))
@@ -598,6 +718,17 @@ class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, Rejected) and error.code == Rejected.code
+
+
+@contextmanager
+def _instead_of_not_enabled(error: Rejected) -> Iterator[None]:
+    """Raise `error` if a command of the `with` block is not enabled, because a member runs release 0.2."""
+    try:
+        yield
+    except Rejected as refusal:
+        if refusal.code == NOT_ENABLED:
+            raise error from None
+        raise
 
 
 def _check_delay(delay: float) -> None:

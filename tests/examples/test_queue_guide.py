@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import uuid
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from tests.objects.hosts import ObjectHost
 from tests.support.checkout import ROOT
 
 PAGE = (ROOT / "docs" / "queue.md").read_text()
-WORKER, ADDING, DEAD_LETTERS, LONG_JOB = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 
 def run(source: str, names: dict[str, Any]) -> None:
@@ -69,3 +70,15 @@ def test_a_long_job_keeps_its_item_while_its_steps_are_short(
         scans.take()
 
     assert guide["work_in_steps"](scans, scans.take(), [step] * 3) == is_kept
+
+
+def test_an_event_gets_one_job_in_a_day(guide: dict[str, Any]) -> None:
+    run(ONLY_ONCE, guide)
+    host = ObjectHost(guide["Webhooks"])
+    webhooks = guide["Webhooks"](host)
+    event = uuid.uuid4()
+    webhooks.acknowledge(webhooks.send(event, "/paid"))
+    assert webhooks.send(event, "/paid") == 1
+    assert len(webhooks) == 0
+    host.advance(86400)
+    assert webhooks.send(event, "/paid") == 2

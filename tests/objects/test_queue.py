@@ -208,9 +208,25 @@ def test_an_item_needs_at_least_one_attempt():
         jobs.schedule("scan", max_attempts=0)
 
 
+def test_an_item_that_is_given_back_keeps_its_attempts():
+    jobs, _ = handle(Jobs)
+    jobs.schedule("scan", max_attempts=1)
+    assert not jobs.give_back(1, 0)
+    for attempt in (1, 2, 3):
+        assert jobs.take() == Delivery("scan", 1, attempt)
+        assert jobs.give_back(1, attempt)
+        assert not jobs.give_back(1, attempt)
+        assert not jobs.postpone(1, attempt, 60)
+    jobs.take()
+    assert not jobs.give_back(1, 3)
+    jobs.fail(1, 4)
+    assert not jobs.give_back(1, 4)
+    assert counts(jobs) == {"len": 0, "ready": 0, "dead": 1}
+
+
 NEW_NAMES = (
     *("schedule", "fail", "retry", "discard", "clear", "aclear", "dead_letters", "adead_letters"),
-    *("count_ready", "count_dead", "alen"),
+    *("count_ready", "count_dead", "alen", "give_back"),
 )
 
 
