@@ -51,10 +51,10 @@ class Member:
         }
 
     def add_own_names(self) -> None:
-        """Add the object of `own_names` to those of `equip`."""
-        from tests.released.own_names import Tags
+        """Add the objects of `own_names` to those of `equip`."""
+        from tests.released.own_names import Chores, Tags
 
-        self.machines.append(Tags())
+        self.machines += [Tags(), Chores()]
 
     def init(self) -> None:
         raftcluster.init(self.path, cluster="mail", **self.place)
