@@ -4,7 +4,8 @@ They are written from the documentation, and share no code with the product.
 
 Each model gives the results that a call may have in a state, with the state that follows. The queue's model knows no
 cluster time: an item whose lifetime is 0 is ready at once, and any other may be back once its lifetime can have passed.
-A history that ends with an empty queue shows that the item does come back.
+The same holds for a delay, and for the last attempt of an item, after which it is a dead letter instead of ready.
+A history that ends with an empty queue shows that the item does come back or die.
 """
 
 from __future__ import annotations
@@ -12,15 +13,18 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from tests.checkers.linearizability import Undecided, search
 
-READS: Final = ("get", "contains", "items", "len", "is_ready")
+READS: Final = ("get", "contains", "items", "len", "is_ready", "count_ready", "count_dead", "dead_letters")
+ADDITIONS: Final = ("put", "schedule")
+TIMED_OUT: Final = "not acknowledged in time"
+"""The reason of a dead letter for whose last attempt nobody has called `fail`."""
 FULL: Final = "full"
-"""The result of a `put` that has met its bound."""
+"""The result of a `put` or `schedule` that has met its bound."""
 FASTEST_CLOCK: Final = 1.06
 """Cluster time is at most 5 % fast, by a host's clock."""
 ROUNDING_SECONDS: Final = 0.005
@@ -126,43 +130,123 @@ class Item(NamedTuple):
     value: str
     attempts: int = 0
     hidden_until: float | None = None
-    """The earliest time of its return; None while it is certainly ready."""
+    """The earliest end of its attempt or delay; None once that has certainly ended."""
+    max_attempts: float = math.inf
+    attempts_left: float = math.inf
+    is_held: bool = False
+    """True from a `take` until the `fail` of that attempt, or a `retry`."""
+    reason: str = TIMED_OUT
+
+    def is_over(self, time: float) -> bool:
+        """Return whether its attempt or delay may have ended by `time`."""
+        return self.hidden_until is None or self.hidden_until <= time
+
+    def is_ready(self, time: float) -> bool:
+        """Return whether it may be ready by `time`."""
+        return self.attempts_left > 0 and self.is_over(time)
+
+    def is_dead(self, time: float) -> bool:
+        """Return whether it may be a dead letter by `time`."""
+        return self.attempts_left == 0 and self.is_over(time)
+
+
+CERTAINLY: Final = -math.inf
+"""What may be so by this time is certainly so."""
 
 
 class QueueModel(_Model):
-    """The state is the last id, and the sorted items that are not acknowledged."""
+    """The state is the last id, and the sorted items that are not removed, including the dead letters."""
 
     initial = (0, ())
 
     def outcomes(self, state: tuple[int, tuple[Item, ...]], step: Call) -> Outcomes:
         last, items = state
 
-        def hidden(item: Item, lifetime: float) -> tuple[int, tuple[Item, ...]]:
-            until = step.call + lifetime / FASTEST_CLOCK - ROUNDING_SECONDS if lifetime else None
-            return last, tuple(item._replace(hidden_until=until) if each.id == item.id else each for each in items)
+        def end_of(seconds: float) -> float | None:
+            return step.call + seconds / FASTEST_CLOCK - ROUNDING_SECONDS if seconds else None
+
+        def changed(item: Item, **fields: Any) -> tuple[int, tuple[Item, ...]]:
+            return last, tuple(item._replace(**fields) if each.id == item.id else each for each in items)
+
+        def without(number: int) -> tuple[int, tuple[Item, ...]]:
+            return last, tuple(item for item in items if item.id != number)
+
+        def counts(is_counted: Callable[[Item, float], bool]) -> range:
+            fewest, most = (sum(is_counted(item, time) for item in items) for time in (CERTAINLY, step.ret))
+            return range(fewest, most + 1)
+
+        def add(item: Item, bound: int) -> Outcomes:
+            for dead in counts(Item.is_dead):
+                if len(items) - dead >= bound:
+                    yield FULL, state
+                else:
+                    yield item.id, (item.id, tuple(sorted([*items, item])))
+
+        def held(number: int, attempt: int) -> Iterator[Item | None]:
+            """Yield the item if the taker of this attempt may still have it, and None if it may have lost it."""
+            item = next((each for each in items if (each.id, each.attempts) == (number, attempt)), None)
+            if item is not None and item.is_held and not item.is_dead(CERTAINLY):
+                yield item
+            if item is None or not item.is_held or item.is_dead(step.ret):
+                yield None
+
+        def dead_letter(number: int) -> Iterator[Item | None]:
+            """Yield the item if it may be a dead letter, and None if it may be none."""
+            item = next((each for each in items if each.id == number), None)
+            if item is not None and item.is_dead(step.ret):
+                yield item
+            if item is None or not item.is_dead(CERTAINLY):
+                yield None
 
         match step.request.method, step.request.arguments:
             case "len", _:
-                yield len(items), state
+                yield from ((len(items) - dead, state) for dead in counts(Item.is_dead))
+            case "count_ready", _:
+                yield from ((count, state) for count in counts(Item.is_ready))
+            case "count_dead", _:
+                yield from ((count, state) for count in counts(Item.is_dead))
             case "is_ready", _:
                 yield from ((item is not None, state) for item in _firsts(items, step.ret))
-            case "put", [_, _, bound] if len(items) >= bound:
-                yield FULL, state
-            case "put", [value, priority, _]:
-                yield last + 1, (last + 1, tuple(sorted([*items, Item(priority, last + 1, value)])))
+            case "dead_letters", _:
+                listed = [number for number, *_ in step.result]
+                dead = [item for item in items if item.is_dead(step.ret if item.id in listed else CERTAINLY)]
+                yield sorted([item.id, item.value, item.attempts, item.reason] for item in dead), state
+            case "put", [value, priority, bound]:
+                yield from add(Item(priority, last + 1, value), bound)
+            case "schedule", [value, priority, bound, delay, max_attempts]:
+                limit = max_attempts or math.inf
+                yield from add(Item(priority, last + 1, value, 0, end_of(delay), limit, limit), bound)
             case "take", [lifetime]:
                 for item in _firsts(items, step.ret):
                     if item is None:
                         yield None, state
                     else:
-                        taken = item._replace(attempts=item.attempts + 1)
-                        yield [taken.value, taken.id, taken.attempts], hidden(taken, lifetime)
+                        taken = item._replace(attempts=item.attempts + 1, attempts_left=item.attempts_left - 1)
+                        after = changed(taken, hidden_until=end_of(lifetime), is_held=True, reason=TIMED_OUT)
+                        yield [taken.value, taken.id, taken.attempts], after
             case "acknowledge", [number]:
-                others = tuple(item for item in items if item.id != number)
-                yield others != items, (last, others)
+                yield without(number) != state, without(number)
             case "postpone", [number, attempt, lifetime]:
-                item = next((each for each in items if (each.id, each.attempts) == (number, attempt)), None)
-                yield (False, state) if item is None else (True, hidden(item, lifetime))
+                for item in held(number, attempt):
+                    yield (False, state) if item is None else (True, changed(item, hidden_until=end_of(lifetime)))
+            case "fail", [number, attempt, reason, delay]:
+                for item in held(number, attempt):
+                    if item is None:
+                        yield False, state
+                    else:
+                        until = end_of(delay) if item.attempts_left else None
+                        yield True, changed(item, hidden_until=until, is_held=False, reason=reason)
+            case "retry", [number]:
+                for item in dead_letter(number):
+                    if item is None:
+                        yield False, state
+                    else:
+                        yield True, changed(item, hidden_until=None, is_held=False, attempts_left=item.max_attempts)
+            case "discard", [number]:
+                for item in dead_letter(number):
+                    yield (False, state) if item is None else (True, without(number))
+            case "clear", _:
+                yield None, (last, ())
             case _:
                 raise ValueError(step.request)
 
@@ -170,11 +254,10 @@ class QueueModel(_Model):
 def _firsts(items: Iterable[Item], time: float) -> Iterator[Item | None]:
     """Each item that may be the first ready one by then, and None if none need be ready."""
     for item in items:
-        if item.hidden_until is None:
+        if item.is_ready(time):
             yield item
+        if item.is_ready(CERTAINLY):
             return
-        if item.hidden_until <= time:
-            yield item
     yield None
 
 
@@ -214,7 +297,7 @@ def _has_order_without_lost_puts(steps: Sequence[Call]) -> bool:
     kept = [
         each
         for each in steps
-        if each.ret < math.inf or each.request.method != "put" or each.request.arguments[0] in delivered
+        if each.ret < math.inf or each.request.method not in ADDITIONS or each.request.arguments[0] in delivered
     ]
     with suppress(Undecided):
         return len(kept) < len(steps) and search(kept, MODELS["queue"], MODELS["queue"].initial) is None

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from tests.checkers.objects import FULL, READS, Call, Request, violations
+from tests.checkers.objects import FULL, READS, TIMED_OUT, Call, Request, violations
 from tests.objects.hosts import ObjectHost
 from tests.support.object_requests import CLASSES, ObjectRequests, perform
 
@@ -28,6 +28,9 @@ PUT = ("put", ["x", 0, 9], 1)
 TAKE = ("take", [0.5], ["x", 1, 1])
 TAKE_FOR_LONG = ("take", [60], ["x", 1, 1])
 ACKNOWLEDGE = ("acknowledge", [1], True)
+ONCE = ("schedule", ["x", 0, 9, 0, 1], 1)
+FAIL = ("fail", [1, 1, "broken", 60], True)
+DEAD = [ONCE, TAKE_FOR_LONG, FAIL]
 
 CASES = {
     "a stale read": ("dict", [SET, ("set", ["a", 2], None)], ("get", ["a"]), 2, 1),
@@ -60,6 +63,18 @@ CASES = {
     ),
     "a delivery after the acknowledgement": ("queue", [PUT, TAKE, ACKNOWLEDGE], ("take", [1]), None, ["x", 1, 2]),
     "two acknowledgements": ("queue", [PUT, TAKE, ACKNOWLEDGE], ("acknowledge", [1]), False, True),
+    "a delay is ignored": ("queue", [("schedule", ["x", 0, 9, 60, None], 1)], ("take", [1]), None, ["x", 1, 1]),
+    "the delay of a failure is ignored": ("queue", [PUT, TAKE, FAIL], ("count_ready", []), 0, 1),
+    "an attempt fails twice": ("queue", [PUT, TAKE, FAIL], ("fail", [1, 1, "again", 0]), False, True),
+    "an attempt too many": ("queue", [ONCE, TAKE], ("take", [1]), None, ["x", 1, 2]),
+    "an item dies during its last attempt": ("queue", [ONCE, TAKE_FOR_LONG], ("count_dead", []), 0, 1),
+    "an item without a limit dies": ("queue", [PUT, TAKE], ("retry", [1]), False, True),
+    "a lost dead letter": ("queue", DEAD, ("dead_letters", []), [[1, "x", 1, "broken"]], []),
+    "a wrong reason": ("queue", DEAD, ("dead_letters", []), [[1, "x", 1, "broken"]], [[1, "x", 1, TIMED_OUT]]),
+    "a dead letter fills the bound": ("queue", DEAD, ("put", ["y", 0, 1]), 2, FULL),
+    "a retried item stays away": ("queue", [*DEAD, ("retry", [1], True)], ("take", [1]), ["x", 1, 2], None),
+    "a discarded item is retried": ("queue", [*DEAD, ("discard", [1], True)], ("retry", [1]), False, True),
+    "a dead letter outlasts clear": ("queue", [*DEAD, ("clear", [], None)], ("count_dead", []), 0, 1),
 }  # fmt: skip
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -40,15 +41,25 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("history_alone")
 def test_the_history_of_the_objects_alone_shows_a_missing_guard() -> None:
-    assert simulate("objects", 17).violations == []
-    assert "none of these can follow" in simulate("objects", 17, ["ack_gate"]).violations[0]
+    assert simulate("objects", 520).violations == []
+    assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
+
+
+ADD_ITEM = vars(Queue)["_Queue__add"]
+
+
+def _add_without_delay(queue: Any, item: str, state: Any, bound: int) -> Any:
+    return ADD_ITEM(queue, item, replace(state, returns=None), bound)
 
 
 DEFECTS = {
-    "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 7, "none of these can follow"),
+    "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 9, "none of these can follow"),
     "results are forgotten": (Ring, "get", lambda self, ident: None, 0, "several results"),
     "no item comes back": (Queue, "_overdue", lambda self: iter(()), 0, "the queue is not empty"),
-    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 0, "none of these can follow"),
+    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 3, "none of these can follow"),
+    "delays are ignored": (Queue, "_Queue__add", _add_without_delay, 0, "none of these can follow"),
+    "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, 0, "none of these can follow"),
+    "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 0, "none of these can follow"),
 }
 """What is replaced and by what, a seed that shows it, and the finding."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Generator, Iterable
 from random import Random
@@ -16,6 +17,10 @@ from tests.checkers.objects import FULL, Request
 KEYS: Final = "abc"
 BOUND: Final = 6
 LIFETIMES: Final = (0.0, 0.0, 0.3, 1.0)
+DELAYS: Final = (0.0, 0.3, 1.0)
+MAX_ATTEMPTS: Final = (None, 1, 1, 2)
+CLEARS: Final = 0.01
+"""This share of the queue's requests clears it. That is rare, because it also removes the traces of a fault."""
 
 
 class Entries(Dict[str, int], name="dict"): ...
@@ -37,14 +42,27 @@ def object_machines() -> list[StateMachine]:
 def perform(request: Request, host: ObjectHost, deadline: float = limits.CALL_SECONDS) -> Any:
     """Call the method at a handle. Returns its result as JSON would hold it."""
     handle: Any = CLASSES[request.kind](host, deadline=deadline)
-    method = {"len": "__len__", "contains": "__contains__"}.get(request.method, request.method)
     try:
-        result = getattr(handle, method)(*request.arguments)
+        result = _call(handle, request)
     except QueueFull:
         return FULL
     if isinstance(result, Delivery):
         return [result.item, result.id, result.attempt]
-    return [list(entry) for entry in result] if method == "items" else result
+    return [list(entry) for entry in result] if request.method == "items" else result
+
+
+def _call(handle: Any, request: Request) -> Any:
+    """Make the call, which is one request to the node."""
+    match request.method, request.arguments:
+        case "schedule", [item, priority, bound, delay, max_attempts]:
+            return handle.schedule(item, priority=priority, bound=bound, delay=delay, max_attempts=max_attempts)
+        case "fail", [number, attempt, reason, delay]:
+            return handle.fail(number, attempt, reason, delay=delay)
+        case "dead_letters", _:  # The iteration makes several reads. This is its first page, which has them all.
+            letters = handle._Queue__dead_page((0.0, 0), math.inf)
+            return sorted([each.id, each.item, each.attempts, each.reason] for each in letters)
+    method = {"len": "__len__", "contains": "__contains__"}.get(request.method, request.method)
+    return getattr(handle, method)(*request.arguments)
 
 
 class ObjectRequests:
@@ -57,6 +75,8 @@ class ObjectRequests:
         """Key -> the value that was last read or set."""
         self._deliveries: deque[tuple[int, int]] = deque(maxlen=3)
         """(id, attempt)"""
+        self._dead_letters: list[int] = []
+        """The ids in the last listing."""
 
     def choose(self, part: str) -> Request:
         """The dict and the counter are used under the keys of `part`; the queue has no keys."""
@@ -70,6 +90,8 @@ class ObjectRequests:
                 self._values[key] = value
             case Request("queue", _, "take", _) if result is not None:
                 self._deliveries.append((result[1], result[2]))
+            case Request("queue", _, "dead_letters", _):
+                self._dead_letters = [number for number, *_ in result]
 
     def _dict(self, part: str) -> Request:
         key, other = (f"{part}/{each}" for each in self._random.sample(KEYS, 2))
@@ -93,16 +115,27 @@ class ObjectRequests:
     def _queue(self, _part: str) -> Request:
         random = self._random
         self._count += 1
+        if random.random() < CLEARS:
+            return Request("queue", "", "clear")
+        text = f"{self._name}-{self._count}"
         lifetime = random.choice(LIFETIMES)
+        delay = random.choice(DELAYS)
+        addition = [text, random.randint(-1, 1), BOUND]
         choices: list[tuple[str, list[Any]]] = [
-            *[("put", [f"{self._name}-{self._count}", random.randint(-1, 1), BOUND])] * 3,
-            *[("take", [lifetime])] * 4,
-            ("len", []),
-            ("is_ready", []),
+            *[("put", addition)] * 2,
+            *[("schedule", [*addition, delay, random.choice(MAX_ATTEMPTS)])] * 4,
+            *[("take", [lifetime])] * 8,
+            *[("dead_letters", [])] * 2,
+            *[(method, []) for method in ("len", "is_ready", "count_ready", "count_dead")],
         ]
         if self._deliveries:
             number, attempt = random.choice(self._deliveries)
-            choices += [*[("acknowledge", [number])] * 3, ("postpone", [number, attempt, lifetime])]
+            choices += [("acknowledge", [number])] * 3
+            choices += [("postpone", [number, attempt, lifetime])] * 2
+            choices += [("fail", [number, attempt, text, delay])] * 3
+            # The item of a recent delivery may be no dead letter, or just be turning into one.
+            letter = random.choice([*self._dead_letters, number])
+            choices += [("retry", [letter]), ("discard", [letter])] * 2
         return Request("queue", "", *random.choice(choices))
 
 
@@ -117,3 +150,4 @@ def closing_requests(parts: Iterable[str]) -> Generator[Request, Any, None]:
     while (yield Request("queue", "", "len")):
         while delivery := (yield Request("queue", "", "take", [max(LIFETIMES)])):
             yield Request("queue", "", "acknowledge", [delivery[1]])
+    yield Request("queue", "", "dead_letters")
