@@ -134,7 +134,7 @@ class Item(NamedTuple):
     max_attempts: float = math.inf
     attempts_left: float = math.inf
     is_held: bool = False
-    """True from a `take` until the `fail` of that attempt, or a `retry`."""
+    """True from a `take` until the `fail` or `give_back` of that attempt, or a `retry`."""
     reason: str = TIMED_OUT
 
     def is_over(self, time: float) -> bool:
@@ -236,6 +236,15 @@ class QueueModel(_Model):
                     else:
                         until = end_of(delay) if item.attempts_left else None
                         yield True, changed(item, hidden_until=until, is_held=False, reason=reason)
+            case "give_back", [number, attempt]:
+                for item in held(number, attempt):
+                    if item is None:
+                        yield False, state
+                    else:
+                        yield (
+                            True,
+                            changed(item, hidden_until=None, is_held=False, attempts_left=item.attempts_left + 1),
+                        )
             case "retry", [number]:
                 for item in dead_letter(number):
                     if item is None:

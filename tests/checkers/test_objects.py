@@ -67,6 +67,9 @@ CASES = {
     "the delay of a failure is ignored": ("queue", [PUT, TAKE, FAIL], ("count_ready", []), 0, 1),
     "an attempt fails twice": ("queue", [PUT, TAKE, FAIL], ("fail", [1, 1, "again", 0]), False, True),
     "an attempt too many": ("queue", [ONCE, TAKE], ("take", [1]), None, ["x", 1, 2]),
+    "giving back uses up an attempt": (
+        "queue", [ONCE, TAKE_FOR_LONG, ("give_back", [1, 1], True)], ("take", [1]), ["x", 1, 2], None
+    ),
     "an item dies during its last attempt": ("queue", [ONCE, TAKE_FOR_LONG], ("count_dead", []), 0, 1),
     "an item without a limit dies": ("queue", [PUT, TAKE], ("retry", [1]), False, True),
     "a lost dead letter": ("queue", DEAD, ("dead_letters", []), [[1, "x", 1, "broken"]], []),

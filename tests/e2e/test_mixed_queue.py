@@ -56,7 +56,7 @@ def assert_only_the_released_commands_work(node: Process) -> None:
         jobs = Jobs(worker, deadline=SECONDS)
         eventually(lambda: "mx2 must have it first" in refusal(jobs.clear), SECONDS)
         new_commands = [partial(jobs.schedule, "new"), partial(jobs.fail, 1, 1), partial(jobs.retry, 1)]
-        for call in (*new_commands, partial(jobs.discard, 1), jobs.clear):
+        for call in (*new_commands, partial(jobs.give_back, 1, 1), partial(jobs.discard, 1), jobs.clear):
             assert refusal(call).startswith("not-enabled: ")
         number = jobs.put("mixed", priority=-1)
         assert len(jobs) == 3

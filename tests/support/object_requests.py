@@ -59,8 +59,8 @@ def _call(handle: Any, request: Request) -> Any:
         case "fail", [number, attempt, reason, delay]:
             return handle.fail(number, attempt, reason, delay=delay)
         case "dead_letters", _:  # The iteration makes several reads. This is its first page, which has them all.
-            letters = handle._Queue__dead_page((0.0, 0), math.inf)
-            return sorted([each.id, each.item, each.attempts, each.reason] for each in letters)
+            page = handle._Queue__dead_page((0.0, 0), math.inf)
+            return sorted([each.id, each.item, each.attempts, each.reason] for _, _, each in page)
     method = {"len": "__len__", "contains": "__contains__"}.get(request.method, request.method)
     return getattr(handle, method)(*request.arguments)
 
@@ -132,7 +132,8 @@ class ObjectRequests:
             number, attempt = random.choice(self._deliveries)
             choices += [("acknowledge", [number])] * 3
             choices += [("postpone", [number, attempt, lifetime])] * 2
-            choices += [("fail", [number, attempt, text, delay])] * 3
+            choices += [("fail", [number, attempt, text, delay])] * 2
+            choices += [("give_back", [number, attempt])]
             # The item of a recent delivery may be no dead letter, or just be turning into one.
             letter = random.choice([*self._dead_letters, number])
             choices += [("retry", [letter]), ("discard", [letter])] * 2
