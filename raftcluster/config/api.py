@@ -54,7 +54,7 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.arguments import check_deadline, to_count
-from raftcluster.internal.cursors import FellBehind, Query, StreamCursor
+from raftcluster.internal.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
 from raftcluster.machine import ReadTables
@@ -533,17 +533,17 @@ class Config:
         if since is not None:
             check_revision(since)
 
-        async def newest(query: Query, consistency: Consistency = "local") -> int:
+        async def newest(query: MachineQuery, consistency: Consistency = "local") -> int:
             return await query(lambda tables, _: read_revision(tables), consistency=consistency)
 
-        async def begin(query: Query) -> int:
+        async def begin(query: MachineQuery) -> int:
             return await newest(query) if since is None else since
 
-        async def confirm(query: Query, revision: int) -> None:
+        async def confirm(query: MachineQuery, revision: int) -> None:
             if revision > await newest(query) and revision > (last := await newest(query, "linearizable")):
                 raise Rejected(f"there is no revision {revision} yet", subject="watch", remedy=f"the newest is {last}")
 
-        async def read(query: Query, after: int, limit: int) -> ChangePage:
+        async def read(query: MachineQuery, after: int, limit: int) -> ChangePage:
             page = await query(lambda tables, _: read_changes(tables, prefix, after, limit))
             if page is None:
                 raise FellBehind(

@@ -34,7 +34,7 @@ class FellBehind(Rejected):
     code = "fell-behind"
 
 
-class Query(Protocol):
+class MachineQuery(Protocol):
     """Reads the tables of one state machine, as `Host.query` does."""
 
     async def __call__(self, read: Callable[[ReadTables, int], T], *, consistency: Consistency = "local") -> T: ...
@@ -51,9 +51,9 @@ class StreamCursor(Generic[T]):
         self,
         host: Host,
         machine: str,
-        begin: Callable[[Query], Coroutine[Any, Any, int]],
-        confirm: Callable[[Query, int], Awaitable[None]],
-        read: Callable[[Query, int, int], Awaitable[tuple[Sequence[T], int]]],
+        begin: Callable[[MachineQuery], Coroutine[Any, Any, int]],
+        confirm: Callable[[MachineQuery, int], Awaitable[None]],
+        read: Callable[[MachineQuery, int, int], Awaitable[tuple[Sequence[T], int]]],
     ) -> None:
         """Make a cursor from the functions that read the state machine. They await nothing but their `query`.
 
@@ -93,7 +93,7 @@ class StreamCursor(Generic[T]):
         """See `AwaitedCursor`. Raises what `confirm` and `read` raise."""
         return await self._fetch(self._query_in_loop)
 
-    async def _fetch(self, query: Query) -> Idle | None:
+    async def _fetch(self, query: MachineQuery) -> Idle | None:
         if not self._confirmed:
             try:
                 await self._confirm(query, self._reached)

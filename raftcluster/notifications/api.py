@@ -11,7 +11,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.arguments import to_count
-from raftcluster.internal.cursors import ConsumerCursor, FellBehind, Query, StreamCursor
+from raftcluster.internal.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import milliseconds
 from raftcluster.notifications.machine import (
@@ -225,9 +225,10 @@ class Notifications:
         if consumer is not None:
             check_consumer(consumer)
 
-        async def begin(query: Query) -> int:
+        async def begin(query: MachineQuery) -> int:
             if consumer is not None:
-                place = await query(lambda tables, _: read_cursor(tables, consumer), consistency="linearizable")
+                name = consumer
+                place = await query(lambda tables, _: read_cursor(tables, name), consistency="linearizable")
                 if place is not None:
                     return place
             return await query(lambda tables, _: read_dropped(tables)) if since is None else since
@@ -240,7 +241,7 @@ class Notifications:
         return ConsumerCursor(items, attrgetter("position"), advance, aadvance, batch)
 
 
-async def _confirm(query: Query, position: int) -> None:
+async def _confirm(query: MachineQuery, position: int) -> None:
     async def newest(consistency: Consistency) -> int:
         return await query(lambda tables, _: read_last(tables), consistency=consistency)
 
@@ -248,7 +249,7 @@ async def _confirm(query: Query, position: int) -> None:
         raise Rejected(f"there is no position {position} yet", subject="position", remedy=f"the newest is {last}")
 
 
-async def _read(query: Query, after: int, limit: int) -> NotificationPage:
+async def _read(query: MachineQuery, after: int, limit: int) -> NotificationPage:
     page = await query(partial(read_page, after=after, limit=limit))
     if page is None:
         raise FellBehind(
