@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import pairwise
 from pathlib import Path
@@ -29,14 +29,12 @@ NAMES = ("web1", "web2", "web3")
 TAKEOVER_SECONDS = 8.0
 RETRY_SECONDS = 0.1
 STOCKTAKING_SECONDS = 0.02
-"""A stocktaking lasts this long, so that those of two holders would overlap."""
+"""Each stocktaking gives a second holder of the lock this long to show up."""
 
 
 class Visit(NamedTuple):
     """A stocktaking, as the warehouse has seen it."""
 
-    began: float
-    ended: float
     host: str
     token: int
 
@@ -48,6 +46,8 @@ class Warehouse(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), WarehouseRequest)
         self.shipped: list[str] = []
         self.visits: list[Visit] = []
+        self.inside: list[Visit] = []
+        self.has_had_two_holders = threading.Event()
         self.sold_out: set[str] = set()
         self.refusals: dict[str, list[float]] = defaultdict(list)
         """These are the times at which each order was refused."""
@@ -61,18 +61,24 @@ class WarehouseRequest(BaseHTTPRequestHandler):
     server: Warehouse
 
     def do_POST(self) -> None:
-        began = time.monotonic()
         host = self.headers["User-Agent"]
         content = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        is_stalled = host == self.server.stalled_host
-        if is_stalled:
-            self.stall(content)
-        if self.path == "/stocktakings":
-            time.sleep(STOCKTAKING_SECONDS)
-            self.server.visits.append(Visit(began, time.monotonic(), host, content["token"]))
-        if not is_stalled:
-            self.send_response(self.ship(content) if self.path == "/shipments" else 200)
-            self.end_headers()
+        with self.taking_stock(Visit(host, content["token"])) if self.path == "/stocktakings" else nullcontext():
+            if host == self.server.stalled_host:
+                self.stall(content)
+                return
+        self.send_response(self.ship(content) if self.path == "/shipments" else 200)
+        self.end_headers()
+
+    @contextmanager
+    def taking_stock(self, visit: Visit) -> Iterator[None]:
+        self.server.visits.append(visit)
+        self.server.inside.append(visit)
+        if len(self.server.inside) > 1:
+            self.server.has_had_two_holders.set()
+        self.server.has_had_two_holders.wait(STOCKTAKING_SECONDS)
+        yield
+        self.server.inside.remove(visit)
 
     def stall(self, content: Any) -> None:
         self.server.stalled[self.path] = content
@@ -196,11 +202,10 @@ def test_a_host_is_killed_while_it_holds_a_job_and_the_lock(shops: Shops, wareho
     warehouse.stalled_host = None
     shops.start(victim)
     assert shops.post(victim, "/stocktakings").status_code == 200
-    visits = sorted(warehouse.visits)
-    assert visits[0].host == victim
-    assert len(visits) >= 12
-    for earlier, later in pairwise(visits):
-        assert earlier.ended <= later.began
+    assert not warehouse.has_had_two_holders.is_set()
+    assert warehouse.visits[0].host == victim
+    assert len(warehouse.visits) >= 12
+    for earlier, later in pairwise(warehouse.visits):
         assert earlier.token < later.token
 
 
