@@ -83,11 +83,12 @@ def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], vers
         if encoding.text == "Any":
             noted.extend(_noted_within(plain))
         elif encoding.fields is not None and type(plain) is dict:
-            note = _note_of(plain)
-            _check_unknown_fields(encoding, plain, note, version)
-            if is_command:
-                _check_missing_fields(encoding, plain, note, version)
             noted.append(plain)
+            if plain.keys() - {_NOTE} != encoding.fields.keys():
+                note = _note_of(plain)
+                _check_unknown_fields(encoding, plain, note, version)
+                if is_command:
+                    _check_missing_fields(encoding, plain, note, version)
         elif encoding.form in ("set", "frozenset") and type(plain) is list:
             _check_set(encoding, plain)
         elif type(plain) in (int, str) and encoding.text not in _EXACT_WORDS:
@@ -99,8 +100,11 @@ def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], vers
 
 
 def _has_default(record: Encoding, name: str, plain: Value) -> bool:
+    if name not in record.defaults:
+        return False
+    default = record.defaults[name]
     # The packed values are compared, because 0, 0.0 and False are equal in Python.
-    return name in record.defaults and pack(record.defaults[name]) == pack(_without_notes(plain))
+    return plain is default or pack(default) == pack(_without_notes(plain))
 
 
 def _note_of(record: dict[str, Value]) -> Note | None:
@@ -186,7 +190,7 @@ def _without_notes(plain: Value) -> Value:
 def _visit_each(encodings: Parameters, values: dict[str, Value], visit: Callable[[Encoding, Any], None]) -> None:
     """Walk through those of the named values that have an encoding. A `Misfit` gets the name in front."""
     for name, encoding in encodings.items():
-        if name in values:
+        if name in values and encoding.text not in _EXACT_WORDS:
             try:
                 _walk(encoding, values[name], visit)
             except Misfit as misfit:

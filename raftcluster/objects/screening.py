@@ -16,7 +16,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
 from raftcluster.codec import Value
@@ -87,8 +86,10 @@ class Screening:
             return self._entrance.submit_screened(proposal)
         version = self._running()
         if version in self._announced and version in self._versions and not self._held:
-            with suppress(Misfit):
+            try:
                 return self._send(proposal, self._versions[version])
+            except Misfit:
+                pass  # The node may only be behind a migration.
         return self._hold(proposal)
 
     def _send(self, proposal: Proposal, definition: Definition) -> None:
@@ -166,7 +167,8 @@ class Screening:
         """
 
         def on_result(result: Value, error: RaftclusterError | None) -> None:
-            proposal.callback(result, refusal if error is not None and error.code == NOT_ENABLED else error)
+            is_refused = error is not None and error.code == NOT_ENABLED
+            proposal.callback(result, refusal if is_refused else error)
 
         name, _ = proposal.command
         self._entrance.submit_screened(proposal._replace(command=[name, None], callback=on_result))
