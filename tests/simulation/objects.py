@@ -7,6 +7,7 @@ what it asks of its node, and again with the node's answer.
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -19,7 +20,7 @@ from raftcluster.objects.handle import ObjectHost
 from tests.checkers import objects
 from tests.checkers.objects import READS, Call, Request
 from tests.simulation.checker import Checker
-from tests.simulation.process import Process
+from tests.simulation.process import WALL_OFFSET, Process
 from tests.simulation.profiles import Options
 from tests.simulation.workload import Client, Workload
 from tests.simulation.world import World
@@ -106,8 +107,21 @@ class ObjectWorkload(Workload):
         unknown = [tries for tries in history if len(tries) == 1 and tries[0].request.method not in READS]
         world.counts["unknown outcomes"] += len(unknown)
         world.counts["repetitions"] += sum(client.tries > 1 for client in self.clients)
-        for text in objects.violations(history):
+        for text in objects.violations([[self._with_steps(call) for call in tries] for tries in history]):
             self._checker.violate("history", text)
+
+    def _with_steps(self, call: Call) -> Call:
+        """Return the call with its times moved on by as much as cluster time may have stepped before them.
+
+        After all nodes have restarted at once, cluster time goes on from wall clocks, which differ. A delay or a
+        lifetime may then end earlier by that difference. The order of all calls and results stays as it is.
+        """
+        steps = self._checker.time.timeline_beginnings[1:]
+
+        def moved(time: float) -> float:
+            return time + 2 * WALL_OFFSET * bisect_right(steps, time)
+
+        return call._replace(call=moved(call.call), ret=moved(call.ret))
 
     def _result(self, request: Request, end: float) -> Any:
         """Make the request until it has a result, or until `end`."""

@@ -25,6 +25,8 @@ from tests.support.program import all_machines
 
 EPOCH_MS: Final = 1.7e12
 """True time 0 as wall clocks show it."""
+WALL_OFFSET: Final = 0.5
+"""A wall clock that no fault has set is at most this many seconds off true time."""
 
 STRIKES: Final = {"request_vote": 0.1, "response_vote": 0.3, "next_node_idx": 0.01, "append_entries": 0.01}
 """How often a process dies soon after it has sent such a message while its disk is behind."""
@@ -62,7 +64,7 @@ class Process:
         self.image = MemoryDisk()
         self.mode = world.random.choice(options.disks)
         self.rate = 1.0 + world.random.uniform(-2e-4, 2e-4)
-        self.wall_offset = world.random.uniform(-0.5, 0.5)
+        self.wall_offset = world.random.uniform(-WALL_OFFSET, WALL_OFFSET)
         self.replica: Replica | None = None
         self.disk: Disk | None = None
         self.incarnation = 0

@@ -12,6 +12,7 @@ from raftcluster.consensus.queries import Queries
 from raftcluster.mail.greylist.machine.check import RESULT, command
 from raftcluster.objects import Queue
 from tests.simulation.checker import Checker
+from tests.simulation.objects import ObjectWorkload
 from tests.simulation.profiles import options_of
 from tests.simulation.services.greylisting import Greylisting
 from tests.simulation.simulation import Simulation, simulate
@@ -43,6 +44,14 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_history_of_the_objects_alone_shows_a_missing_guard() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
+
+
+def test_a_delay_may_end_early_only_by_the_step_of_cluster_time_after_a_power_cut(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert simulate("objects", 224).violations == []
+    monkeypatch.setattr(ObjectWorkload, "_with_steps", lambda self, call: call)
+    assert "none of these can follow" in simulate("objects", 224).violations[0]
 
 
 ADD_ITEM = vars(Queue)["_Queue__add"]

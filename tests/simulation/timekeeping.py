@@ -80,6 +80,8 @@ class Timekeeping:
         """Term -> when its leader began to stamp."""
         self._late = self._early = self._leapt = 0.0
         self.timelines = 0
+        self.timeline_beginnings: list[float] = []
+        """The true time at which each timeline began."""
         self._stamps: dict[tuple[int, int], _Stamp] = {}
 
     def restarted(self, name: str) -> None:
@@ -130,6 +132,7 @@ class Timekeeping:
             sample = self._asked(name, term, now, voters)
         if sample is None:
             self.timelines += 1
+            self.timeline_beginnings.append(now)
             sample = Sample(term, now, now, self.timelines)
         since = sample.sent
         if sample.term < stamped:
