@@ -8,10 +8,11 @@ from raftcluster.internal.feature_gate import CORE_FEATURES
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES
+from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
 from raftcluster.node.audit_log import CORE_TRAILS
 from raftcluster.server import admin, api
 
-FEATURE_TABLES = (GREYLIST_FEATURES, CORE_FEATURES)
+FEATURE_TABLES = (GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
 ADDITIONS = {feature: additions for table in FEATURE_TABLES for feature, additions in table.additions.items()}
 FEATURE_OF = {addition: feature for table in FEATURE_TABLES for addition, feature in table.feature_of.items()}
 FEATURES = tuple(ADDITIONS)

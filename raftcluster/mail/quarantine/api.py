@@ -167,8 +167,9 @@ class Quarantine:
     methods, but a node's callback must not, because they wait.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, enable_feature: Callable[[str], None] = lambda name: None) -> None:
         self._host = host
+        self._enable_feature = enable_feature
         self._keys: list[bytes] = []
         self._open: OpenMessage | None = None
         self._deliver: Deliver | None = None

@@ -52,7 +52,7 @@ class QuarantineExtension(Extension):
         self.held_mail: HeldMail | None = None
 
     def open(self, context: NodeContext) -> None:
-        self.quarantine = Quarantine(context.host)
+        self.quarantine = Quarantine(context.host, lambda feature: context.node.members.enable_feature(feature))
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
             self._parts.callback(self.held_mail.close)

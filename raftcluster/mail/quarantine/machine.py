@@ -48,6 +48,7 @@ from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.features import FEATURES
 from raftcluster.mail.trail import ACTS
 
 QUARANTINE_REFERENCE_BYTES: Final = 1 * KIB
@@ -258,6 +259,7 @@ class QuarantineMachine(GatedMachine):
 
     name = NAME
     schema = 2
+    features = FEATURES
     tables = (MESSAGES, STATES, RELEASES, EXPIRIES, STATE, ACTS)
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:

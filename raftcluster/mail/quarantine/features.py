@@ -1,0 +1,18 @@
+"""The features of the quarantine: what was added to its replicated state since the first release."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftcluster.internal.feature_gate import FeatureTable
+
+UPKEEP: Final = "raftcluster.quarantine-upkeep"
+"""This feature is enabled at the first use of one of its additions. Until then the quarantine is that of 0.2."""
+
+FEATURES: Final = FeatureTable(
+    {
+        UPKEEP: [
+            "quarantine rule upkeep",
+        ],
+    }
+)
