@@ -157,7 +157,8 @@ def check_that_it_is_released_as_written(host: MailHost, subject: str, rest: str
         host.release(subject)
         assert delivered_to(postfix, subject) == [ANN]
         in_the_mailbox = postfix.delivered(subject)
-        assert in_the_mailbox[in_the_mailbox.index("X-Spam:") :] == message.replace("\r\n", "\n") + "\n"
+        expected = message.replace("X-Spam:", "X-Released-Spam:").replace("\r\n", "\n") + "\n"
+        assert in_the_mailbox[in_the_mailbox.index("X-Released-Spam:") :] == expected
 
 
 def test_a_release_neither_completes_addresses_nor_adds_missing_headers(host: MailHost) -> None:

@@ -2,7 +2,7 @@
 
 Each recipient gets a transaction of its own, so the server's answer is about that recipient only. The message is sent
 byte for byte, with dots doubled (RFC 5321, 4.5.2); one with bare CR or LF cannot be sent unchanged, and fails. The
-server should not filter it again.
+server should not filter it again. `serve --quarantine` uses `PostfixDelivery`, which also renames the filter's mark.
 
     node.quarantine.attach(key, read, SmtpDelivery(lambda: smtplib.SMTP("127.0.0.1", 10026, timeout=30)))
 
@@ -17,12 +17,13 @@ import re
 import smtplib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown
 from raftcluster.mail.quarantine.api import Deliver as Deliver
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import DeliveryFailed
+from raftcluster.mail.quarantine.marks import header_of, with_marks_renamed
 
 QUARANTINE_REPLY_SECONDS: Final = 600.0
 """A delivery waits this long for the reply to its final dot (RFC 5321, 4.5.3.2.6), because giving
@@ -32,6 +33,13 @@ up makes duplicates."""
 BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _BLOCK: Final = 256 * 1024
 _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
+
+
+class _Declarations(NamedTuple):
+    """What the command MAIL says about a message."""
+
+    smtputf8: bool
+    eight_bit: bool
 
 
 class SmtpDelivery:
@@ -85,20 +93,63 @@ class SmtpDelivery:
                 f"cannot connect to the server: {error}", subject="smtp", remedy="release it again"
             ) from error
         try:
-            return _deliver(smtp, envelope, recipient, message, left)
+            return _deliver(smtp, envelope, recipient, message, left, self._declarations)
         finally:
             with suppress(OSError, smtplib.SMTPException):
                 smtp.putcmd("QUIT")  # the answer does not matter
             smtp.close()
 
+    def _declarations(
+        self, smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
+    ) -> _Declarations:
+        """Declare what the message needs by the RFCs, and raise `DeliveryFailed` if the server does not offer it."""
+        needs_utf8 = not (envelope.sender + recipient.address).isascii()
+        if envelope.smtputf8:  # Clients also declare it for mail that any server can take.
+            needs_utf8 |= not header_of(message).isascii()
+            needs_utf8 |= smtp.has_extn("smtputf8") and not recipient.orcpt.isascii()
+        needed = _Declarations(smtputf8=needs_utf8, eight_bit=not message.isascii())
+        for is_needed, extension in ((needed.smtputf8, "SMTPUTF8"), (needed.eight_bit, "8BITMIME")):
+            if is_needed and not smtp.has_extn(extension):
+                raise DeliveryFailed(
+                    f"the server does not offer {extension}", subject="smtp", remedy="release it to another server"
+                )
+        return needed
+
+
+class PostfixDelivery(SmtpDelivery):
+    """Hands a message back to the Postfix that has accepted it, so that it goes on as it would have unmarked."""
+
+    def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
+        """Send the message as `SmtpDelivery` does, but with the filter's marks renamed."""
+        return super().__call__(envelope, recipient, with_marks_renamed(message), left)
+
+    def _declarations(
+        self, smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
+    ) -> _Declarations:
+        """Declare SMTPUTF8 only if the client did, and demand nothing.
+
+        Postfix takes any bytes without a declaration. With one that the client never made, it would bounce the message
+        at a next hop without SMTPUTF8, such as Dovecot.
+        """
+        return _Declarations(
+            smtputf8=envelope.smtputf8 and smtp.has_extn("smtputf8"),
+            eight_bit=not message.isascii() and smtp.has_extn("8bitmime"),
+        )
+
 
 def _deliver(
-    smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]
+    smtp: smtplib.SMTP,
+    envelope: Envelope,
+    recipient: Recipient,
+    message: bytes,
+    left: Callable[[], float],
+    declare: Callable[[smtplib.SMTP, Envelope, Recipient, bytes], _Declarations],
 ) -> str:
     try:
         smtp.ehlo_or_helo_if_needed()
         smtp.command_encoding = "latin-1"  # it maps the bytes of addresses to themselves
-        mail, rcpt = _parameters(smtp, envelope, recipient, message)
+        declared = declare(smtp, envelope, recipient, message)
+        mail, rcpt = _parameters(smtp, envelope, recipient, len(message), declared)
         _check_reply(250, *smtp.docmd(" ".join([f"MAIL FROM:<{envelope.sender.decode('latin-1')}>", *mail])))
         _check_reply(250, *smtp.docmd(" ".join([f"RCPT TO:<{recipient.address.decode('latin-1')}>", *rcpt])))
         _check_reply(354, *smtp.docmd("DATA"))
@@ -134,43 +185,20 @@ def _stuffed_blocks(message: bytes) -> Iterator[bytes]:
 
 
 def _parameters(
-    smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
+    smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, size: int, declared: _Declarations
 ) -> tuple[list[str], list[str]]:
-    """Return the parameters of MAIL and of RCPT that the server supports.
-
-    Raises `DeliveryFailed` when the server lacks one that the message needs.
-    """
-    mail, rcpt = list[str](), list[str]()
-    if smtp.has_extn("size"):
-        mail.append(f"SIZE={len(message)}")
-    needs_utf8 = not (envelope.sender + recipient.address).isascii()
-    if envelope.smtputf8:  # Clients also declare it for mail that any server can take.
-        needs_utf8 |= not _header(message).isascii() or (smtp.has_extn("smtputf8") and not recipient.orcpt.isascii())
-    for is_needed, extension, parameter in (
-        (needs_utf8, "SMTPUTF8", "SMTPUTF8"),
-        (not message.isascii(), "8BITMIME", "BODY=8BITMIME"),
-    ):
-        if is_needed:
-            if not smtp.has_extn(extension):
-                raise DeliveryFailed(
-                    f"the server does not offer {extension}", subject="smtp", remedy="release it to another server"
-                )
-            mail.append(parameter)
+    """Return the parameters of MAIL and of RCPT that the server supports."""
+    mail = [f"SIZE={size}"] if smtp.has_extn("size") else []
+    mail += ["SMTPUTF8"] if declared.smtputf8 else []
+    mail += ["BODY=8BITMIME"] if declared.eight_bit else []
+    rcpt: list[str] = []
     if smtp.has_extn("dsn"):
         mail += [f"RET={envelope.ret}"] if envelope.ret else []
         mail += [f"ENVID={envelope.envid}"] if envelope.envid else []
         rcpt += [f"NOTIFY={recipient.notify}"] if recipient.notify else []
-        if recipient.orcpt and (needs_utf8 or recipient.orcpt.isascii()):
+        if recipient.orcpt and (declared.smtputf8 or recipient.orcpt.isascii()):
             rcpt.append(f"ORCPT={recipient.orcpt.encode().decode('latin-1')}")
     return mail, rcpt
-
-
-def _header(message: bytes) -> bytes:
-    """Return what stands before the first empty line, without making a copy of the body."""
-    if message.startswith(b"\r\n"):
-        return b""
-    end = message.find(b"\r\n\r\n")
-    return message if end < 0 else message[:end]
 
 
 def _check_reply(wanted: int, code: int, text: bytes) -> str:

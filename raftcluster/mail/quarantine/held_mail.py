@@ -24,7 +24,7 @@ from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import Quarantine, cut
 from raftcluster.mail.quarantine.copies import Copies, ReadMembers
-from raftcluster.mail.quarantine.delivery import SmtpDelivery
+from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.headers import read_headers
 from raftcluster.mail.quarantine.machine import QuarantineFull, UnknownMessage
@@ -80,7 +80,7 @@ class HeldMail:
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
         self._naming = threading.Lock()
         self._full = self._loop = ""
-        quarantine.attach(KEY, self.copies.open, SmtpDelivery(self._connect))
+        quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
         self.receiver = LmtpReceiver(listen, self.hold)
         self.threads = (self.receiver, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""

@@ -5,6 +5,8 @@ It has a thread of its own, and waits for disks on other threads.
 It announces DSN, SMTPUTF8 and 8BITMIME: otherwise Postfix sends notices and bounces to senders, who are often forged.
 For the same reason only what can never be held gets 5xx. aiosmtpd refuses the parameters of DSN and rewrites addresses,
 so MAIL and RCPT are ours. So is DATA, for which aiosmtpd keeps an object for each line.
+
+It announces PIPELINING because LMTP requires that, and amavis insists on it.
 """
 
 from __future__ import annotations
@@ -192,7 +194,7 @@ class _Handler:
         self, connection: _Connection, session: Any, envelope: Any, name: str, replies: list[str]
     ) -> list[str]:
         session.host_name = name
-        return [*replies[:-1], "250-ENHANCEDSTATUSCODES", "250 DSN"]
+        return [*replies[:-1], "250-PIPELINING", "250-ENHANCEDSTATUSCODES", "250 DSN"]
 
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):

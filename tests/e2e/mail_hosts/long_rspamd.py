@@ -60,7 +60,7 @@ def test_what_rspamd_marks_is_held_and_released_without_a_second_scan(
 
         (row,) = site.held(2)
         site.nodes[2].said("quarantine", "release", row["id"], "1")
-        assert site.postfix[2].delivered("your lottery prize").count("\nX-Spam: Yes\n") == 1
+        assert site.postfix[2].delivered("your lottery prize").count("\nX-Released-Spam: Yes\n") == 1
         eventually(lambda: not site.queued(), what="the queues are empty")
         assert site.deliveries() == [("minutes", BOB), ("your lottery prize", ANN)]
         assert len(site.held(2)) == 1, "the released message is not held again"

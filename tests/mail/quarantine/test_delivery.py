@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster.errors import OutcomeUnknown
-from raftcluster.mail.quarantine.delivery import SmtpDelivery
+from raftcluster.mail.quarantine.delivery import PostfixDelivery, SmtpDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import DeliveryFailed
 from tests.support.smtp_server import SmtpServer
@@ -158,3 +158,30 @@ def test_smtputf8_is_asked_for_only_if_an_address_or_the_header_needs_it() -> No
         for number, message in ((1, "Subject: ü\r\n\r\n".encode()), (2, MESSAGE)):
             with pytest.raises(DeliveryFailed, match="SMTPUTF8"):
                 deliver(server, made, number, message)
+
+
+def test_only_the_delivery_to_postfix_renames_the_mark(server: SmtpServer) -> None:
+    made = envelope()
+    for delivery in (SmtpDelivery, PostfixDelivery):
+        delivery(server.connect)(made, made.recipients[0], b"X-Spam: Yes\r\n", lambda: LONG)
+    assert [each.data for each in server.sessions] == [b"X-Spam: Yes\r\n.\r\n", b"X-Released-Spam: Yes\r\n.\r\n"]
+
+
+@pytest.mark.parametrize(
+    ("sender", "was_declared", "offered", "parameters"),
+    [
+        ("jörg@example.net", False, "SMTPUTF8", ""),
+        ("jörg@example.net", False, "HELP", ""),
+        ("jörg@example.net", True, "SMTPUTF8", " SMTPUTF8"),
+        ("jörg@example.net", True, "HELP", ""),
+        ("a@example.net", True, "SMTPUTF8", " SMTPUTF8"),
+    ],
+)
+def test_postfix_gets_the_clients_declaration_of_smtputf8(
+    sender: str, was_declared: bool, offered: str, parameters: str
+) -> None:
+    made = Envelope(sender, smtputf8=was_declared)
+    made.rcpt("b@example.org")
+    with SmtpServer(offered) as server:
+        PostfixDelivery(server.connect)(made, made.recipients[0], "\r\nü\r\n".encode(), lambda: LONG)
+        assert server.taken[0].commands[1].decode() == f"MAIL FROM:<{sender}>{parameters}"

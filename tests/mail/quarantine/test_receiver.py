@@ -255,3 +255,16 @@ def test_data_needs_a_recipient_and_takes_no_argument(receiver: Receiver) -> Non
     client.mail("a@example.net")
     client.rcpt("b@example.org")
     assert client.docmd("DATA now")[0] == 501
+
+
+def test_pipelined_commands_are_answered_in_their_order(receiver: Receiver) -> None:
+    client = receiver.connect()
+    assert client.has_extn("pipelining")
+    group = b"MAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\nRCPT TO:<>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n"
+    client.send(group)
+    assert [client.getreply()[0] for _ in range(5)] == [250, 250, 553, 250, 354]
+    client.send(b"first\r\n" + END + b"RSET\r\n" + group)
+    assert [client.getreply()[0] for _ in range(8)] == [250, 250, 250, 250, 250, 553, 250, 354]
+    client.send(b"second\r\n" + END + b"QUIT\r\n")
+    assert [client.getreply()[0] for _ in range(3)] == [250, 250, 221]
+    assert receiver.held == [b"first\r\n", b"second\r\n"]
