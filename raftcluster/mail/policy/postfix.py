@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import logging
-import os
-import shutil
-import subprocess
 from math import ceil
 from pathlib import Path
 from typing import Final
 
+from raftcluster.errors import Refusal
 from raftcluster.mail.greylist.machine.settings import Unavailable
 from raftcluster.mail.policy.protocol import unavailable_action
+from raftcluster.mail.postconf import postconf
 
 log = logging.getLogger("raftcluster.policy")
 WATCHDOG_SECONDS: Final = 5  # the least time-out in Postfix, which must exceed the deadline of a check
 QUEUE_DIRECTORY: Final = "/var/spool/postfix"  # Postfix's default
-PATH: Final = "/usr/sbin:/usr/bin"  # of postconf, which an ordinary user's PATH does not reach
-POSTCONF_SECONDS: Final = 5.0
 
 
 def postfix_line(address: str, deadline: float, on_unavailable: Unavailable) -> str:
@@ -55,18 +52,7 @@ def to_smtpd_address(address: str) -> str:
 
 def queue_directory() -> str:
     """Postfix's queue directory as `postconf` reports it, or Postfix's default where that is not possible."""
-    command = shutil.which("postconf", path=f"{os.environ.get('PATH', '')}:{PATH}")
-    if command is None:
-        return QUEUE_DIRECTORY
     try:
-        done = subprocess.run(
-            [command, "-xh", "queue_directory"],
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=POSTCONF_SECONDS,
-            check=True,
-        )
-    except (OSError, subprocess.SubprocessError):
+        return postconf("-xh", "queue_directory").strip() or QUEUE_DIRECTORY
+    except Refusal:
         return QUEUE_DIRECTORY
-    return done.stdout.strip() or QUEUE_DIRECTORY

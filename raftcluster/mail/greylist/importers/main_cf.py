@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.importers.sources import output_of
+from raftcluster.mail.postconf import postconf, to_parameters
 
 _RESTRICTIONS: Final = "smtpd_recipient_restrictions"
 _SERVICE: Final = re.compile(r"check_policy_service[\s,]+(?:\{\s*([^\s,{}]+)(?:[^{}]|\{[^{}]*\})*\}|([^\s,]+))")
@@ -16,13 +14,10 @@ _SERVICE: Final = re.compile(r"check_policy_service[\s,]+(?:\{\s*([^\s,{}]+)(?:[
 
 def read_parameters() -> dict[str, str]:
     """The parameters in this host's main.cf; none without Postfix."""
-    command = shutil.which("postconf", path=f"{os.environ.get('PATH', '')}:/usr/sbin") or "postconf"
     try:
-        with output_of([command, "-n"], "main.cf", "") as output:
-            text = output.read().decode(errors="replace")
+        return to_parameters(postconf("-n"))
     except Rejected:
         return {}
-    return dict(re.findall(r"^(\S+) = ?(.*)$", text, re.MULTILINE))
 
 
 def changed_lines(parameters: dict[str, str], port: str, restriction: str) -> list[str]:
