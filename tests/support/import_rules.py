@@ -69,7 +69,7 @@ MAIL_FEATURES = {
     "policy": "greylist",
     "maillog": "greylist",
     "report": "greylist maillog",
-    "quarantine": "maillog",
+    "quarantine": "greylist maillog",
     "files": "",
     "desk": "greylist quarantine",
 }

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import re
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -48,6 +47,10 @@ from raftcluster.mail.quarantine.machine import (
     read_releases,
     read_usage,
 )
+from raftcluster.mail.quarantine.matching import original_address, to_terms
+from raftcluster.mail.quarantine.reading import END
+from raftcluster.mail.quarantine.search import Search, SearchPage
+from raftcluster.mail.quarantine.verdict import read_verdict
 
 QUARANTINE_SECONDS: Final = 30 * 86_400.0
 """By default, a message is held for 30 days."""
@@ -172,6 +175,7 @@ class Quarantine:
         self._enable_feature = enable_feature
         self._keys: list[bytes] = []
         self._open: OpenMessage | None = None
+        self.open_here: OpenMessage | None = None
         self._deliver: Deliver | None = None
         self._closed = threading.Event()
 
@@ -288,6 +292,77 @@ class Quarantine:
         return Listing([each for each in summaries if each], last.hex())
 
     alist = twin(list)  # noqa: A003
+
+    def search(
+        self,
+        cursor: str = "",
+        limit: int = QUARANTINE_PAGE,
+        *,
+        sender: str = "",
+        recipient: str = "",
+        address: str = "",
+        subject: str = "",
+        since: float = 0.0,
+        before: float | None = None,
+        exact: bool = False,
+        consistency: Consistency = "local",
+    ) -> SearchPage:
+        """Return a page of the held messages that fit all given terms, with the newest first.
+
+        A term is a part of the text, in any case. An address is also found without its extension (`+shop`), as it was
+        before SRS or BATV rewrote it, and by both spellings of an international domain.
+
+        A call returns after about a second, so a page may be short or empty before the end. Nothing was found only
+        when `next` is empty, and no page has counted a message as `unread`.
+
+        Args:
+            cursor: The `next` of the previous page. By default the search begins with the newest message.
+            limit: The most messages on the page, up to 100.
+            sender: Search for this in the sender of the envelope, and in the From header with its name.
+            recipient: Search for this in the recipients, including the original ones of ORCPT.
+            address: Search for this wherever `sender` and `recipient` do.
+            subject: Search for this in the subject.
+            since: Messages that were captured earlier are left out. The time is in seconds since the epoch.
+            before: Messages that were captured at this time or later are left out.
+            exact: If true, `sender`, `recipient` and `address` are whole addresses, so that `ann@example.org` does not
+                find `joann@example.org`.
+            consistency: How current the result must be.
+
+        Returns:
+            The page's `messages`, the cursor `next`, the `progress` from 0 to 1, and in `unread` the number of
+            messages that may fit, but whose header this host cannot read.
+
+        Raises:
+            Rejected: An argument is invalid.
+        """
+        terms = to_terms(sender, recipient, address, subject, since, before, exact)
+        limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
+        search = Search(self._host, self.open_here or self._open, terms)
+        return search.page(_ident(cursor) if cursor else END, limit, consistency)
+
+    asearch = twin(search)
+
+    def is_malware(self, id: str) -> bool:
+        """Say whether a filter calls a message malware, by the whole header of the message as it was captured.
+
+        A field that says "clean" never outweighs one that says "infected", because the sender may have written it.
+
+        Args:
+            id: The id of the message.
+
+        Raises:
+            UnknownMessage: The quarantine holds no such message.
+            DeliveryFailed: The message cannot be read.
+            Unavailable: Neither this host nor a member that answers has the message.
+            Tampered: The message differs from what was captured.
+            Rejected: No `open_message` is attached.
+        """
+        if self._open is None:
+            raise self._not_attached()
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
+        return read_verdict(_read_body(self._open, message.content)).malware
+
+    ais_malware = twin(is_malware)
 
     def show(self, id: str, *, consistency: Consistency = "local") -> Details:
         """Return everything that the cluster knows about a message, including the state of each recipient.
@@ -572,12 +647,6 @@ def _summary(message: HeldMessage, sender: str, recipient: str, address: str) ->
         content.size,
         content.reason,
     )
-
-
-def original_address(orcpt: str) -> bytes:
-    """The address in an ORCPT parameter; empty without one."""
-    xtext = orcpt.partition(";")[2].encode()
-    return re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
 
 
 def _is_for(recipient: Recipient, part: str) -> bool:

@@ -32,3 +32,13 @@ def _decoded(words: re.Match[str]) -> str:
         text = "".join(part.decode(charset or "ascii", "replace") for part, charset in decode_header(words[0]))
         return text.encode("utf-8", "backslashreplace").decode()  # UTF-7 can encode lone surrogates.
     return words[0]
+
+
+def header_end(message: bytes) -> int:
+    """Return the position of the empty line that ends the header, or the length of a message that has none."""
+    if message.startswith(b"\r\n"):
+        return 0
+    for empty_line in (b"\r\n\r\n", b"\n\n"):
+        if (position := message.find(empty_line)) >= 0:
+            return position
+    return len(message)

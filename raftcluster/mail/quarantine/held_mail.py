@@ -81,6 +81,7 @@ class HeldMail:
         self._naming = threading.Lock()
         self._full = self._loop = ""
         quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
+        quarantine.open_here = self.store.open
         self.receiver = LmtpReceiver(listen, self.hold)
         self.threads = (self.receiver, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""

@@ -27,6 +27,8 @@ class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node encrypts, and keeps the key."""
 
     list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
+    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
+    is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
     show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
     headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
     release, arelease = CALLS.call("quarantine.release", Quarantine.release, repeatable=False, right="change")

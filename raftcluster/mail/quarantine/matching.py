@@ -1,0 +1,113 @@
+"""When a held message is the one that somebody looks for: the spellings of an address, and the terms of a search."""
+
+from __future__ import annotations
+
+import math
+import re
+import unicodedata
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from raftcluster.internal.arguments import invalid
+from raftcluster.mail.greylist.idn import spellings_of
+from raftcluster.mail.quarantine.envelope import Envelope, Recipient
+
+_SRS: Final = re.compile(r"(?:srs0|srs1[=+-][^=]+=[^=]+=)[=+-][^=]+=[^=]+=([^=]+)=(.+)@[^@]*", re.IGNORECASE)
+"""A forwarder has rewritten the sender to SRS0=hash=day=domain=user@forwarder. A second one makes that SRS1."""
+_BATV: Final = re.compile(r"^(?:ms)?prvs1?=[^=@]+=", re.IGNORECASE)
+"""The sender's own server has put a signature before the address."""
+_EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
+_AROUND_ADDRESS: Final = re.compile(r'[\s<>,;:"()]+')
+_INVISIBLE: Final = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufe0f\ufeff]")
+"""Nobody who reads a text sees these characters, so nobody types them into a search."""
+
+
+class Terms(NamedTuple):
+    """What a search asks for, with the meanings that `Quarantine.search` gives. Times are in milliseconds."""
+
+    sender: str = ""
+    recipient: str = ""
+    address: str = ""
+    subject: str = ""
+    since: float = 0.0
+    before: float = math.inf
+    exact: bool = False
+
+    def is_in_time(self, captured: int) -> bool:
+        """Say whether a message that was captured at this time can be found."""
+        return self.since <= captured < self.before
+
+    def found_recipients(self, envelope: Envelope, from_header: str, subject: str) -> list[int]:
+        """Return the numbers of the recipients for whom a message is found. There are none if it is not found."""
+        senders = sender_spellings(envelope, from_header) if self.sender or self.address else []
+        if not self._is_among(self.sender, senders) or (self.subject and fold(self.subject) not in fold(subject)):
+            return []
+        wanted = [self.recipient, "" if self._is_among(self.address, senders) else self.address]
+        return [
+            number
+            for number, recipient in enumerate(envelope.recipients, 1)
+            if all(self._is_among(term, recipient_spellings(recipient)) for term in wanted if term)
+        ]
+
+    def _is_among(self, term: str, spellings: Iterable[str]) -> bool:
+        if not term:
+            return True
+        if self.exact:  # `fold` would take faß.example for fass.example, which is another domain.
+            return _lower(term) in map(_lower, spellings)
+        folded = fold(term)
+        return any(folded in fold(each) for each in spellings)
+
+
+def to_terms(
+    sender: str, recipient: str, address: str, subject: str, since: float, before: float | None, exact: bool
+) -> Terms:
+    """Return the terms for the arguments of `Quarantine.search`. Raises `Rejected` for one that is invalid."""
+    for name, text in {"sender": sender, "recipient": recipient, "address": address, "subject": subject}.items():
+        if not isinstance(text, str) or (text and not fold(text)):  # A blank term would find every message.
+            raise invalid(name, text, "give the text to search for")
+    end = math.inf if before is None else before
+    for name, seconds in {"since": since, "before": end}.items():
+        if type(seconds) not in (int, float) or math.isnan(seconds):
+            raise invalid(name, seconds, "give the time in seconds since the epoch")
+    return Terms(sender, recipient, address, subject, since * 1000.0, end * 1000.0, bool(exact))
+
+
+def fold(text: str) -> str:
+    """Return the text as it is compared: without case and invisible characters, and with one space between words."""
+    if not text.isascii():
+        text = unicodedata.normalize("NFKC", _INVISIBLE.sub("", text)).encode("utf-8", "backslashreplace").decode()
+    return " ".join(text.casefold().split())
+
+
+def sender_spellings(envelope: Envelope, from_header: str) -> list[str]:
+    """Return the texts by which a sender is found: the From header, and the addresses in it and in the envelope."""
+    addresses = [_text(envelope.sender), *(word for word in _AROUND_ADDRESS.split(from_header) if "@" in word)]
+    return [from_header, *(spelling for address in addresses for spelling in _spellings(address))]
+
+
+def recipient_spellings(recipient: Recipient) -> list[str]:
+    """Return the texts by which a recipient is found, also those of the address before aliases were expanded."""
+    addresses = (recipient.address, original_address(recipient.orcpt))
+    return [spelling for address in addresses if address for spelling in _spellings(_text(address))]
+
+
+def original_address(orcpt: str) -> bytes:
+    """Return the address in an ORCPT parameter, which is empty without one."""
+    xtext = orcpt.partition(";")[2].encode()
+    return re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
+
+
+def _spellings(address: str) -> list[str]:
+    """Return the address as it is, before it was rewritten, and without its extension, each with both domains."""
+    forwarded = _SRS.fullmatch(address)
+    original = _BATV.sub("", f"{forwarded[2]}@{forwarded[1]}" if forwarded else address)
+    forms = dict.fromkeys([address, original, _EXTENSION.sub(r"\1", original)])
+    return [spelling for form in forms for spelling in spellings_of(form)]
+
+
+def _lower(address: str) -> str:
+    return unicodedata.normalize("NFC", address.strip()).lower()
+
+
+def _text(address: bytes) -> str:
+    return address.decode("utf-8", "backslashreplace")

@@ -1,0 +1,181 @@
+"""The search for held messages, newest first.
+
+Whatever is returned has just been read from its record and its header. A call works for a limited time, and then says
+where the next one goes on.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftcluster import codec
+from raftcluster.internal.backward_scan import scan_back
+from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.limits import MIB
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
+from raftcluster.mail.quarantine.matching import Terms
+from raftcluster.mail.quarantine.reading import (
+    END,
+    STATE_ROWS,
+    OpenMessage,
+    State,
+    has_whole_header,
+    is_kept_by_node,
+    read_beginning,
+    read_heading,
+    read_records,
+    read_states,
+)
+from raftcluster.mail.quarantine.verdict import Verdict, read_verdict
+
+QUARANTINE_SEARCH_SECONDS: Final = 0.8
+"""After this long, a search returns what it has found so far."""
+_PAGE_BYTES: Final = MIB // 2
+"""A page ends at this size, so that it fits a frame."""
+
+
+class FoundMessage(NamedTuple):
+    """A message that a search has found. It has the fields of `MessageSummary`, and what its header says.
+
+    The sender has written the texts, so escape them before you show them. Times are cluster time in milliseconds.
+    """
+
+    id: str
+    captured: int
+    expires: int
+    node: str
+    sender: bytes
+    """The sender of the envelope."""
+    first: bytes
+    """The address of the first recipient for whom the message was found."""
+    recipients: int
+    delivered: int
+    """The number of recipients that have it."""
+    size: int
+    reason: str
+    """The reason that was given to `capture`. With `serve --quarantine`, that is the subject."""
+    numbers: list[int]
+    """The numbers of the recipients for whom the message was found. They are all, unless the search names some."""
+    from_header: str
+    """The From header as a mail client shows it. It is empty if this host cannot read the message."""
+    subject: str
+    why: str
+    """Why it is held: the gravest field that a filter has written, or else the reason of an embedding program."""
+    malware: bool | None
+    """Whether a filter calls it malware, or None if that is not known. `Quarantine.is_malware` always knows."""
+
+
+class SearchPage(NamedTuple):
+    """A page of a search, with the newest message first."""
+
+    messages: list[FoundMessage]
+    next: str
+    """The cursor at which the search goes on. Only when it is empty have all messages been searched."""
+    progress: float
+    """The share of the search that is done, from 0 to 1. It is measured by the time that the messages span."""
+    unread: int
+    """This many messages were passed over although their From header or subject may fit: this host cannot read them."""
+
+
+class _Step(NamedTuple):
+    """The messages in a range of ids that may fit a search."""
+
+    ids: list[bytes]
+    """They are in descending order."""
+    start: bytes
+    """The range begins at this id. It is empty if no message is older."""
+
+
+class Search:
+    """One call of `Quarantine.search`. Thread: any but the tick thread."""
+
+    def __init__(self, host: Host, open_message: OpenMessage | None, terms: Terms) -> None:
+        self._host = host
+        self._open = open_message
+        self._terms = terms
+        self._found: list[FoundMessage] = []
+        self._size = 0
+        self._unread = 0
+
+    def page(self, stop: bytes, limit: int, consistency: Consistency) -> SearchPage:
+        """Return up to `limit` of the messages whose ids come before `stop`."""
+        span = self._host.query(NAME, _read_span, consistency=consistency)
+        end = time.monotonic() + QUARANTINE_SEARCH_SECONDS
+        for position in self._examine(stop):
+            if position and (len(self._found) >= limit or self._size >= _PAGE_BYTES or time.monotonic() >= end):
+                if span and position > span[0]:
+                    return SearchPage(self._found, position.hex(), _progress(position, *span), self._unread)
+                break
+        return SearchPage(self._found, "", 1.0, self._unread)
+
+    def _examine(self, stop: bytes) -> Iterator[bytes]:
+        """Examine the messages before `stop`, and yield again and again the id down to which that is done."""
+        while stop:
+            step = self._walk(stop)
+            for ident, message in read_records(self._host, step.ids):
+                if message is not None:
+                    self._consider(message)
+                yield ident
+            stop = step.start
+            yield stop
+
+    def _walk(self, stop: bytes) -> _Step:
+        rows = read_states(self._host, b"", stop)
+        start = rows[-1][0] if len(rows) == STATE_ROWS else b""
+        return _Step([ident for ident, row in rows if self._terms.is_in_time(State.of(row).captured)], start)
+
+    def _consider(self, message: HeldMessage) -> None:
+        content = message.content
+        envelope = message.envelope
+        terms = self._terms
+        if terms.recipient and not Terms(recipient=terms.recipient, exact=terms.exact).found_recipients(
+            envelope, "", ""
+        ):
+            return
+        beginning = read_beginning(self._open, content)
+        heading = read_heading(beginning, content)
+        numbers = terms.found_recipients(envelope, heading.from_header, heading.subject)
+        if not numbers:
+            self._unread += beginning is None and self._could_fit(message)
+            return
+        verdict = Verdict("", malware=False) if beginning is None else read_verdict(beginning)
+        is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
+        found = FoundMessage(
+            id=content.id.hex(),
+            captured=message.captured,
+            expires=message.expires,
+            node=content.node,
+            sender=envelope.sender,
+            first=envelope.recipients[numbers[0] - 1].address,
+            recipients=len(envelope.recipients),
+            delivered=message.delivered,
+            size=content.size,
+            reason=content.reason,
+            numbers=numbers,
+            from_header=heading.from_header,
+            subject=heading.subject,
+            why=verdict.why or ("" if is_kept_by_node(content) else content.reason),
+            malware=verdict.malware if is_known else None,
+        )
+        self._found.append(found)
+        self._size += len(codec.pack(list(found)))
+
+    def _could_fit(self, message: HeldMessage) -> bool:
+        """Say whether a message that was not found without its header might have been found with it."""
+        content = message.content
+        subject = self._terms.subject if is_kept_by_node(content) else ""
+        known = self._terms._replace(sender="", address="", subject=subject)
+        return bool(known.found_recipients(message.envelope, "", content.reason))
+
+
+def _read_span(tables: ReadTables, now: int) -> list[bytes]:
+    """Return the first and the last id, or nothing if no message is held."""
+    return [ident for ident, _ in (*tables.scan(STATES, limit=1), *scan_back(tables, STATES, b"", END, 1))]
+
+
+def _progress(position: bytes, first: bytes, last: bytes) -> float:
+    done = int.from_bytes(last) - int.from_bytes(position)
+    return max(0.0, done / (int.from_bytes(last) - int.from_bytes(first) + 1))

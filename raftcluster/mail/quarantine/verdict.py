@@ -1,0 +1,83 @@
+"""Why a message is held, as the site's filters have written it into its header.
+
+A sender can write the same fields, and nothing tells them from a filter's. So every field counts, wherever it stands,
+and one that says "clean" never takes back one that says "infected". A forger can only make his own mail look worse.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from raftcluster.mail.quarantine.headers import header_end
+
+WHY_CHARACTERS: Final = 200
+"""The explanation of why a message is held is cut to this length."""
+_VALUE_BYTES: Final = 128 * 1024
+"""This much of one field is read. By default, Postfix cuts a field at 100 KiB."""
+
+
+class Verdict(NamedTuple):
+    """What the filters say about a message."""
+
+    why: str
+    """The gravest field of a filter, with its name. It is empty if no known field speaks against the message."""
+    malware: bool
+    """True if any field calls the message malware."""
+
+
+class _Sign(NamedTuple):
+    """A field that speaks against a message. Both patterns ignore case."""
+
+    name: bytes
+    value: bytes
+    """It is searched for in the unfolded value."""
+    is_malware: bool = False
+
+
+_SYMBOL: Final = (
+    rb"(?<![\w-])(?:\w{1,40}_VIRUS|VIRUS_FOUND|CLAMAV|AV:[\w./-]{1,100})(?![\w-])(?:\([-\d.]{1,9}\)\[[^]]{1,100}\])?"
+)
+"""A scanner's finding among the symbols of rspamd, SpamAssassin or amavis. `CLAM_VIRUS_FAIL` is none."""
+
+_SIGNS: Final = (
+    _Sign(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
+    _Sign(rb"X-Amavis-Alert", rb"^infected", is_malware=True),
+    # rspamd writes the name of the virus, or else words of the site's choice.
+    _Sign(rb"X-Virus", rb"^(?!(?:clean|no|none|ok|false|unknown|failed)(?![\w.-]))\S", is_malware=True),
+    _Sign(rb"X-Spam-Virus|X-Virus-Flag|X-Virus-Found|X-Virus-Infected", rb"^(?:yes|true)", is_malware=True),
+    _Sign(rb"X-[\w-]{0,60}MailScanner", rb"^found to be infected", is_malware=True),
+    _Sign(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", _SYMBOL, is_malware=True),
+    _Sign(rb"X-Amavis-Alert", rb"^banned"),
+    _Sign(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
+    _Sign(rb"X-Spamd-Result", rb"^\w+: true"),
+    _Sign(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)"),
+    _Sign(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)"),
+    _Sign(rb"X-Bogosity|X-DSPAM-Result", rb"^(?:spam|yes)"),
+    _Sign(rb"X-Amavis-Alert", rb"^bad header"),
+    _Sign(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
+)
+"""The signs, with the gravest first."""
+
+_FIELD: Final = re.compile(rb"^(%b)[ \t]*:" % b"|".join(sign.name for sign in _SIGNS), re.IGNORECASE | re.MULTILINE)
+_FIELD_END: Final = re.compile(rb"\n(?![ \t])")
+_PATTERNS: Final = [(re.compile(sign.name, re.IGNORECASE), re.compile(sign.value, re.IGNORECASE)) for sign in _SIGNS]
+
+
+def read_verdict(message: bytes) -> Verdict:
+    """Return what the filters say. The whole header is read, so that no amount of padding hides a field."""
+    end = header_end(message)
+    verdict = Verdict("", malware=False)
+    gravest = len(_SIGNS)
+    for field in _FIELD.finditer(message, 0, end):
+        last = min(end, field.end() + _VALUE_BYTES)
+        value_end = _FIELD_END.search(message, field.end(), last)
+        value = b" ".join(message[field.end() : value_end.start() if value_end else last].split())
+        for rank, (name, pattern) in enumerate(_PATTERNS[:gravest]):
+            if name.fullmatch(field[1]) and (found := pattern.search(value)):
+                telling = found[0] if _SIGNS[rank].value is _SYMBOL else value
+                why = (field[1] + b": " + telling).decode("utf-8", "replace")
+                verdict = Verdict(why[:WHY_CHARACTERS], _SIGNS[rank].is_malware)
+                gravest = rank
+                break
+    return verdict

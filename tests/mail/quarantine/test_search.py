@@ -1,0 +1,101 @@
+"""`Quarantine.search` for an embedding program: what finds a message, and what is said about it."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.errors import Rejected
+from raftcluster.mail.quarantine import search
+from raftcluster.mail.quarantine.machine import Tampered
+from tests.support.held_messages import Shelf
+
+
+@pytest.fixture
+def shelf() -> Shelf:
+    return Shelf()
+
+
+@pytest.mark.parametrize(
+    ("held", "term"),
+    [
+        ("dora+shop@example.org", "dora@example.org"),
+        ("dora+shop@example.org", "Dora+Shop@example.org"),
+        ("SRS0=a+b/=XY=srs.example=carl@forwarder.example", "carl@srs.example"),
+        ("SRS0+ab=XY=srs.example=carl+news@forwarder.example", "carl@srs.example"),
+        ("SRS1=cd=first.example==ab=XY=srs.example=carl@second.example", "carl@srs.example"),
+        ("prvs=1234abcdef=erin@example.com", "erin@example.com"),
+        ("info@xn--bcher-kva.example", "info@BÜCHER.example"),
+        ("info@bücher.example", "info@xn--bcher-kva.example"),
+    ],
+)
+@pytest.mark.parametrize("exact", [False, True])
+def test_an_address_is_found_as_people_know_it(shelf: Shelf, held: str, term: str, exact: bool) -> None:
+    sent = shelf.hold(sender=held)
+    received = shelf.hold(recipients=["other@example.org", held])
+    written = shelf.hold(f"From: Somebody <{held}>")
+    shelf.hold()
+    assert shelf.found(sender=term, exact=exact) == [written, sent]
+    assert shelf.found(recipient=term, exact=exact) == [received]
+    assert shelf.found(address=term, exact=exact) == [written, received, sent]
+
+
+def test_an_exact_search_finds_no_other_address(shelf: Shelf) -> None:
+    ident = shelf.hold(recipients=["joann@example.org", "ann@example.org", "ann@example.org.test", "a@faß.example"])
+    assert shelf.quarantine.search(recipient="ann@example.org").messages[0].numbers == [1, 2, 3]
+    assert shelf.quarantine.search(recipient="ann@example.org", exact=True).messages[0].numbers == [2]
+    assert shelf.found(recipient="a@faß.example", exact=True) == [ident]
+    assert shelf.found(recipient="a@fass.example", exact=True) == []
+
+
+def test_a_message_is_found_and_described_by_its_header(shelf: Shelf) -> None:
+    ident = shelf.hold(
+        "From: =?utf-8?q?M=C3=BCller?= <billing@supplier.example>",
+        "Subject: Fac\u200bture\u00a0: 1\u202f200",
+        "X-Spam-Status: Yes,\r\n\tscore=7.1",
+    )
+    shelf.hold("Subject: Another")
+    (found,) = shelf.quarantine.search(sender="müller", subject="FACTURE : 1 200").messages
+    assert found.id == ident
+    assert found.from_header == "Müller <billing@supplier.example>"
+    assert found.why == "X-Spam-Status: Yes, score=7.1"
+    assert found.malware is False
+
+
+def test_pages_go_from_the_newest_to_the_oldest_and_show_progress(
+    shelf: Shelf, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ids = [shelf.hold(f"Subject: number {number}") for number in range(5)]
+    assert shelf.found(limit=2) == ids[::-1]
+    times = [shelf.quarantine.show(ident).captured / 1000 for ident in ids]
+    assert shelf.found(since=times[1], before=times[3]) == [ids[2], ids[1]]
+    monkeypatch.setattr(search, "QUARANTINE_SEARCH_SECONDS", 0.0)
+    pages = shelf.pages(subject="number 0")
+    assert [len(page.messages) for page in pages] == [0, 0, 0, 0, 1]
+    assert [page.progress for page in pages] == pytest.approx([0, 0.25, 0.5, 0.75, 1], abs=0.01)
+
+
+def test_a_search_counts_the_messages_that_it_could_not_read(shelf: Shelf) -> None:
+    ident = shelf.hold("From: billing@supplier.example")
+    shelf.files.clear()
+    assert shelf.quarantine.search(sender="billing@").unread == 1
+    assert shelf.quarantine.search(sender="billing@", recipient="nobody@").unread == 0
+    (found,) = shelf.quarantine.search().messages
+    assert (found.id, found.malware) == (ident, None)
+
+
+def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: Shelf) -> None:
+    padding = ["X-Padding: " + "x" * 900] * 100
+    ident = shelf.hold("X-Virus-Status: Clean", *padding, "X-Virus-Status: Infected (Test.Sample)")
+    assert shelf.quarantine.search().messages[0].malware is None
+    assert shelf.quarantine.is_malware(ident)
+    assert not shelf.quarantine.is_malware(shelf.hold("X-Virus-Status: Clean"))
+    shelf.files[f"file/{ident}"] = b"X-Virus-Status: Clean\r\n\r\n"
+    with pytest.raises(Tampered):
+        shelf.quarantine.is_malware(ident)
+
+
+@pytest.mark.parametrize(("name", "value"), [("sender", " "), ("subject", 7), ("since", "7d"), ("before", [])])
+def test_an_invalid_term_is_named(shelf: Shelf, name: str, value: object) -> None:
+    with pytest.raises(Rejected) as raised:
+        shelf.found(**{name: value})
+    assert raised.value.subject == name
