@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, control
-from raftcluster.errors import Refusal
+from raftcluster.cli.common import Commands, Duration, author, control, reason_option
+from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.without_mail import without_mail
 
 
@@ -23,26 +26,89 @@ def web() -> None:
 @click.option("--desk", metavar="NAME", help="Open only the help desk, where NAME lets mail through and releases it.")
 @click.option("--lifetime", type=Duration(), help="Time until it expires: by default 12h, with --metrics unlimited.")
 def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
-    """Print a link that signs in to the status page. It is secret, and valid at this node. Works without a quorum."""
+    """Print a link that signs in to the status page. It is secret, and valid at this node. Works without a quorum.
+
+    A link to the help desk is valid at every host, unless it is issued without a quorum.
+    """
     status = control().status()
     if desk is not None and not status.get("mail", True):
         raise without_mail(status["cluster"], "help desk")
     server = status.get("web")
     if not server:
         raise Refusal("this node has no web server", subject="web", remedy="start it with raftcluster serve --web")
-    added = {} if desk is None else {"desk": desk}  # An older node does not know the argument.
-    issued = control().web_token(metrics=metrics, lifetime=lifetime, **added)
+    if desk is None:  # An older node does not know that argument.
+        issued = control().web_token(metrics=metrics, lifetime=lifetime)
+    else:
+        issued = _with_author(partial(control().web_token, metrics=metrics, lifetime=lifetime, desk=desk))
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
     if not metrics and not output.is_json():
         click.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
         click.echo(f"SHA-256 of the certificate: {server['fingerprint']}", err=True)
+    if desk is not None and not output.is_json():
+        click.echo(_reach(issued), err=True)
+
+
+def _with_author(call: Callable[..., Any]) -> Any:
+    """Make the call in the user's name, or without a name if the node is older than 0.3 and takes none."""
+    try:
+        return call(author=author())
+    except Rejected as error:
+        if "unexpected keyword argument 'author'" not in error.message:
+            raise
+    return call()
+
+
+def _reach(issued: dict[str, Any]) -> str:
+    """Return where a link to the help desk is valid, and how it is ended."""
+    if "id" not in issued:
+        return (
+            "warning: only this node accepts the link, because it has no quorum or is older than 0.3; "
+            "the link is not listed, and only raftcluster web revoke ends it"
+        )
+    return f"valid at every host that runs 0.3 or later; to end it: raftcluster web withdraw {issued['id']}"
+
+
+@web.command()
+def links() -> None:
+    """List the valid links to the help desk, without their secrets."""
+    output.result(control().desk_links(), _show_links)
+
+
+def _show_links(found: list[dict[str, Any]]) -> None:
+    rows = [
+        [each["id"], each["name"], output.moment(each["issued"]), output.moment(1000 * each["expires"]), each["author"]]
+        for each in found
+    ]
+    output.table(("id", "name", "issued", "expires", "author"), rows)
+
+
+@web.command()
+@click.argument("link_id", metavar="ID")
+@reason_option
+def withdraw(link_id: str, reason: str) -> None:
+    """End one link to the help desk, at every host. `web links` lists the ids."""
+    link = control().withdraw_desk_link(link_id, reason=reason, author=author())
+    output.result({**link, "withdrawn": True}, f"the link {link['id']} of {link['name']} is withdrawn")
 
 
 @web.command()
 def revoke() -> None:
-    """Invalidate all web tokens of this node. That includes those for metrics and the help desk."""
-    control().revoke_web_tokens()
-    output.result({"revoked": True}, "all web tokens of this node are revoked")
+    """Invalidate all web tokens of this node. That includes those for metrics and the help desk.
+
+    The links to the help desk open this node too, so all of them end, at every host. `web withdraw` ends one alone.
+    """
+    answer = _with_author(control().revoke_web_tokens)
+    withdrawn = 0 if answer is None else answer["links"]  # A node before 0.3 returns nothing.
+    said = "all web tokens of this node are revoked"
+    if withdrawn:
+        said += f", and all links to the help desk are withdrawn at every host ({withdrawn})"
+    output.result({"revoked": True, "links": withdrawn}, said)
+    if withdrawn is None:
+        click.echo(
+            "warning: there is no quorum, so the other hosts still accept the links to the help desk; "
+            "run this again when there is one",
+            err=True,
+        )
 
 
 @web.command()

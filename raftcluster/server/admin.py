@@ -20,6 +20,7 @@ from raftcluster.leases.remote import RemoteLeases
 from raftcluster.lifecycle.backup.file import save, verify
 from raftcluster.server.access import choose_socket
 from raftcluster.server.api import NodeApi
+from raftcluster.server.web import desk_links as links
 from raftcluster.server.web import tokens as web_tokens
 
 HOUR: Final = 3600.0
@@ -261,24 +262,61 @@ class CoreClient(NodeApi):
         """Remove the node, since the tombstone proves that its cluster was destroyed. Returns the event's id."""
 
     @CALLS.declared("web.token", web_tokens.issue)
-    def web_token(self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None) -> Value:
+    def web_token(
+        self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
+    ) -> Value:
         """Issue a token for this node's web server. By default it opens the status page and the metrics.
 
         Args:
             metrics: Make a token that opens only `/metrics`.
-            desk: Make a token that opens only the help desk. This name becomes the author of its holder's changes.
+            desk: Make a token that opens only the help desk, at every member. This name becomes the author of its
+                holder's changes.
             lifetime: The seconds for which the token is valid. By default that is 12 hours, and for metrics for ever.
+            author: Who issues a token for the help desk, for the audit trail.
 
         Returns:
             The secret `token`, and when it `expires`, in seconds since the epoch. That is None if it never does.
+            A token for the help desk also has an `id`. Without a quorum it has none, and only this node accepts it.
 
         Raises:
             Rejected: An argument is wrong, or `desk` is given in a cluster without mail.
         """
 
     @CALLS.declared("web.revoke", web_tokens.revoke)
-    def revoke_web_tokens(self) -> Value:
-        """Invalidate all tokens of `web_token`."""
+    def revoke_web_tokens(self, *, author: str = "") -> Value:
+        """Invalidate all tokens that open this node's web server. So the help desk's links end at all members.
+
+        Args:
+            author: Who withdraws the links, for the audit trail.
+
+        Returns:
+            The number of withdrawn `links`. Without a quorum that is None: this node refuses them from now on, but the
+            other members accept them until the call is repeated with a quorum.
+        """
+
+    @CALLS.declared("web.links", links.listed, right="change")
+    def desk_links(self) -> Value:
+        """Return the valid links to the help desk, oldest first and without their secrets.
+
+        Each has its `id`, the holder's `name`, its `author`, the time at which it was `issued` in milliseconds since
+        the epoch, and the time at which it `expires` in seconds.
+        """
+
+    @CALLS.declared("web.withdraw", links.withdraw, right="change")
+    def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> Value:
+        """End one link to the help desk at all members.
+
+        Args:
+            link: The id of the link.
+            reason, author: These are kept in the audit trail.
+
+        Returns:
+            The link, as `desk_links` has listed it.
+
+        Raises:
+            Rejected: No valid link has this id.
+            Unavailable: There is no quorum.
+        """
 
     def _every(self, every: float = 1.0) -> None:
         """Yield the node's status every `every` seconds, until the iterator is closed."""

@@ -7,6 +7,7 @@ import smtplib
 import ssl
 from contextlib import closing
 from email.header import Header
+from functools import cached_property
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
@@ -36,10 +37,13 @@ class WebClient:
             answer = connection.getresponse()
             return answer.status, answer.read().decode()
 
+    @cached_property
+    def desk_token(self) -> str:
+        return self.control.web_token(desk="Ann Müller")["token"]
+
     def desk(self, call: str, /, **arguments: object) -> Any:
         """The result of a call of the help desk, made by Ann Müller; or the status and text of its refusal."""
-        token = self.control.web_token(desk="Ann Müller")["token"]
-        status, text = self.get(f"/desk/{call}", token, "POST", json.dumps(arguments))
+        status, text = self.get(f"/desk/{call}", self.desk_token, "POST", json.dumps(arguments))
         return json.loads(text) if status == 200 else f"{status} {text}"
 
     def overview(self) -> Any:

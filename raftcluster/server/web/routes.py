@@ -10,7 +10,7 @@ import json
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from tornado.web import RequestHandler
 
@@ -19,7 +19,7 @@ from raftcluster.extension import Route
 from raftcluster.internal.reading import Reading
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
-from raftcluster.server.web import metrics, tokens
+from raftcluster.server.web import desk_links, metrics, tokens
 from raftcluster.server.web.page_files import core_files, part_files
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.status import NodeStatus
@@ -85,6 +85,15 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
     return found
 
 
+class Visitor(NamedTuple):
+    """What a request has proved about its sender."""
+
+    scope: str | None = None
+    """The scope of its token; None without a valid one."""
+    name: str = ""
+    """The name of the holder of a help desk's token."""
+
+
 class RouteHandler(RequestHandler):
     """Answers one request."""
 
@@ -106,7 +115,6 @@ class RouteHandler(RequestHandler):
 
     async def get(self) -> None:
         route = self._routes.get(self.request.path.rstrip("/") or "/")
-        token = self._token()
         is_post = self.request.method == "POST"
         try:
             if route is None and not is_post:
@@ -115,11 +123,11 @@ class RouteHandler(RequestHandler):
                 allowed = "GET, HEAD" if is_post else "POST"
                 self.set_header("Allow", allowed)
                 self._refuse(405, f"only {allowed}")
-            elif not route.scopes or (scope := self._scope(token)) in route.scopes:
-                arguments = (self._holder(token), self.request.body) if is_post else ()
+            elif (visitor := await self._visitor(route)).scope in route.scopes or not route.scopes:
+                arguments = (visitor.name, self.request.body) if is_post else ()
                 self.write(await route.body(*arguments))
                 self.set_header("Content-Type", f"{route.content_type}; charset=utf-8")
-            elif scope:
+            elif visitor.scope:
                 self._refuse(403, f"this address needs another token: {_ISSUED_BY[route.scopes[0]]} prints one")
             else:
                 self.set_header("WWW-Authenticate", "Bearer")
@@ -136,15 +144,22 @@ class RouteHandler(RequestHandler):
         token = self.request.headers.get(TOKEN_HEADER, bearer if scheme.lower() == "bearer" else None)
         return token and token.strip()
 
-    def _scope(self, token: str | None) -> str | None:
-        if token is not None:
-            return tokens.scope_of(token, tokens.secret(self._node), time.time())
-        certificate = self.request.get_ssl_certificate(binary_form=True)
-        return tokens.PAGE if isinstance(certificate, bytes) and self._node.mesh.is_member(certificate) else None
-
-    def _holder(self, token: str | None) -> str:
-        """Return the name in a valid token. It is empty for other tokens, and for none."""
-        return tokens.holder(token) if token and self._scope(token) == tokens.DESK else ""
+    async def _visitor(self, route: Route) -> Visitor:
+        if not route.scopes and route.method == "GET":
+            return Visitor()
+        token = self._token()
+        if token is None:
+            certificate = self.request.get_ssl_certificate(binary_form=True)
+            is_member = isinstance(certificate, bytes) and self._node.mesh.is_member(certificate)
+            return Visitor(tokens.PAGE if is_member else None)
+        if desk_links.is_link(token):
+            try:
+                name = await asyncio.to_thread(desk_links.holder, self._node, token)
+            except RaftclusterError as error:  # Its text is not for the public.
+                raise Unavailable("This server cannot check the link now. Try again in a minute.") from error
+            return Visitor() if name is None else Visitor(tokens.DESK, name)
+        scope = tokens.scope_of(token, tokens.secret(self._node), time.time())
+        return Visitor(scope, tokens.holder(token) if scope == tokens.DESK else "")
 
     def _refuse(self, status: int, text: str) -> None:
         self.set_status(status)

@@ -1,21 +1,25 @@
 """Tokens for the web server: `SCOPE.EXPIRY.SIGNATURE`, signed with a secret of the node.
 
 Tokens are not stored. So one can be issued without a quorum and on a full disk, which is when operators want the page.
-The scope of a help desk's token has the holder's name: `desk-HEX`.
+The help desk gets a link that all members accept: see `desk_links`. Only without a quorum does it get a signed token,
+which is the only kind that release 0.2 has. The scope of that one has the holder's name: `desk-HEX`.
 """
 
 from __future__ import annotations
 
 import hmac
+import logging
 import math
 import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
 from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.without_mail import without_mail
+from raftcluster.server.web import desk_links
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -35,9 +39,11 @@ METRICS: Final = "metrics"
 DESK: Final = "desk"
 """The scope of the tokens that name their holder."""
 
+log = logging.getLogger("raftcluster.web")
+
 
 def issue(
-    node: CoreNode, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None
+    node: CoreNode, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
 ) -> dict[str, Value]:
     """Return a new token and the time at which it expires: see `Client.web_token`."""
     if lifetime is None:
@@ -53,13 +59,30 @@ def issue(
             raise invalid("desk", desk, "a token is for the metrics or for the help desk: issue two")
         if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= DESK_NAME_CHARACTERS):
             raise invalid("desk", desk, f"give the holder's name, in 1 to {DESK_NAME_CHARACTERS} characters")
-        scope = f"{DESK}-{desk.strip().encode().hex()}"
+        assert expires is not None, "only a token for metrics is valid for ever"
+        name = desk.strip()
+        try:
+            return {**desk_links.issue(node, name, expires, author), "expires": expires}
+        except (Unavailable, OutcomeUnknown) as error:
+            log.warning("help desk: %r gives %s a link that only this node accepts: %s", author, name, error)
+        scope = f"{DESK}-{name.encode().hex()}"
     claim = f"{scope}.{expires or 'never'}"
     return {"token": f"{claim}.{_signature(secret(node), claim)}", "expires": expires}
 
 
-def revoke(node: CoreNode) -> None:
-    """Invalidate all tokens."""
+def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
+    """Invalidate everything that opens this node's web server: see `Client.revoke_web_tokens`."""
+    _renew_secret(node)
+    if not node.has_mail:
+        return {"links": 0}
+    try:
+        return {"links": desk_links.withdraw_all(node, author)}
+    except (Unavailable, OutcomeUnknown) as error:
+        log.warning("help desk: this node refuses all links, but the other members may still accept them: %s", error)
+        return {"links": None}
+
+
+def _renew_secret(node: CoreNode) -> None:
     node.directory.write(SECRET, secrets.token_bytes(SECRET_BYTES))
 
 
@@ -67,7 +90,7 @@ def secret(node: CoreNode) -> bytes:
     """Return the node's secret. A missing or truncated one is replaced. Raises as `DataDirectory.write` does."""
     file = node.directory.path / SECRET
     if not file.exists() or file.stat().st_size < SECRET_BYTES:
-        revoke(node)
+        _renew_secret(node)
     return file.read_bytes()
 
 

@@ -75,8 +75,8 @@ def test_a_desk_token_opens_the_desk_and_nothing_else(service: Service, web: Web
     token = CliRunner().invoke(main, command).stdout.strip().split("#token=")[1]
     assert "ann.lee@example.org" in web.get("/desk/session", token, "POST", "{}")[1]
     assert {web.get(path, token)[0] for path in ("/overview", "/metrics", "/report/1d", "/report/7d")} == {403}
-    renamed = token.replace(b"ann".hex(), b"bob".hex(), 1)
-    others = {web.token: 403, web.control.web_token(metrics=True)["token"]: 403, "": 401, renamed: 401}
+    mistyped = token[:-1] + ("0" if token[-1] != "0" else "1")
+    others = {web.token: 403, web.control.web_token(metrics=True)["token"]: 403, "": 401, mistyped: 401}
     for other, status in others.items():
         assert {web.get(f"/desk/{call}", other, "POST", "{}")[0] for call in CALLS} == {status}
     assert {web.get(f"/desk/{call}", token)[0] for call in CALLS} == {405}

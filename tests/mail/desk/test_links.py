@@ -1,0 +1,156 @@
+"""The help desk's links, at real nodes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+import raftcluster
+from raftcluster import Service
+from raftcluster.cli.main import main
+from raftcluster.server.web import desk_links
+from tests.support.clusters import Cluster
+from tests.support.helpers import eventually, free_ports
+from tests.support.web_client import WebClient
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+class Pair:
+    """Two members with web servers, which need each other for a quorum."""
+
+    def __init__(self, paths: list[Path]) -> None:
+        self.paths = paths
+        self.services = [serve(path) for path in paths]
+        self.webs = [WebClient(path) for path in paths]
+        self.wait_for_quorum()
+
+    def wait_for_quorum(self) -> None:
+        for service in self.services:
+            service.node.wait_ready(60)
+
+    def stop(self, number: int) -> None:
+        self.services[number].__exit__(None, None, None)
+
+    def restart(self, number: int) -> None:
+        self.services[number] = serve(self.paths[number])
+        self.webs[number] = WebClient(self.paths[number])
+        self.wait_for_quorum()
+
+    def answers(self, token: str) -> list[int]:
+        """Return the status with which each member answers, once it has all changes."""
+        for service in self.services:
+            service.node.config.revision(consistency="linearizable")
+        return [opens(web, token) for web in self.webs]
+
+
+def serve(path: Path) -> Service:
+    return Service(path, policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=0).__enter__()
+
+
+def opens(web: WebClient, token: str) -> int:
+    return web.get("/desk/session", token, "POST", "{}")[0]
+
+
+def command(path: Path, *words: str) -> Result:
+    return CliRunner().invoke(main, ["-C", str(path), "web", *words])
+
+
+def issue(path: Path, name: str) -> str:
+    return command(path, "token", "--desk", name).stdout.strip().split("#token=")[1]
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with Cluster(tmp_path_factory.mktemp("links"), 2) as cluster:
+        cluster.stop(0)
+        cluster.stop(1)
+        pair = Pair([cluster.path(0), cluster.path(1)])
+        yield pair
+        pair.stop(0)
+        pair.stop(1)
+
+
+def test_a_link_works_at_every_host_and_is_withdrawn_alone(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    first, second = pair.paths
+    ann = issue(first, "Ann")
+    bob = issue(first, "Bob")
+    assert pair.answers(ann) == [200, 200]
+    ids = {each["name"]: each["id"] for each in json.loads(command(second, "links", "--json").stdout)}
+    assert ids["Ann"] in command(second, "links").stdout
+
+    assert command(second, "withdraw", ids["Ann"], "--reason", "she has left").exit_code == 0
+    assert pair.answers(ann) == [401, 401]
+    assert pair.answers(bob) == [200, 200]
+    assert "web links lists the ids" in command(second, "withdraw", ids["Ann"]).stderr
+
+    node = pair.services[0].node
+    withdrawn, issued = [each for each in node.audit() if each.subject.endswith(ids["Ann"])]
+    assert issued.reason == "the help desk's link for Ann is issued"
+    assert withdrawn.reason == "the help desk's link for Ann is withdrawn: she has left"
+    assert issued.author == withdrawn.author != ""
+    secret = bob.rpartition(".")[2]
+    assert secret not in repr(node.config.log())
+    assert secret not in caplog.text
+
+
+def test_a_rollback_of_the_configuration_revives_no_link(pair: Pair) -> None:
+    config = pair.services[0].node.config
+    link = pair.webs[0].control.web_token(desk="Cy")
+    before = config.revision()
+    pair.webs[0].control.withdraw_desk_link(link["id"])
+    assert config.rollback(before)
+    assert pair.answers(link["token"]) == [401, 401]
+
+
+def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
+    control = pair.webs[0].control
+    link = control.web_token(desk="Dee", lifetime=0.01)
+    eventually(lambda: pair.answers(link["token"]) == [401, 401])
+    assert link["id"] not in repr(control.desk_links())
+    control.web_token(desk="Eve")
+    assert pair.services[0].node.config.entry(desk_links.PREFIX + link["id"]) is None
+
+
+def test_no_link_outlives_revoke(pair: Pair) -> None:
+    tokens = [issue(path, "Fay") for path in pair.paths]
+    assert "withdrawn at every host" in command(pair.paths[0], "revoke").stdout
+    assert [pair.answers(token) for token in tokens] == [[401, 401], [401, 401]]
+    assert pair.answers(issue(pair.paths[1], "Fay")) == [200, 200]
+
+
+def test_without_a_quorum_a_node_issues_and_revokes_for_itself(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = pair.paths[0]
+    shared = issue(first, "Gus")
+    pair.stop(1)
+    eventually(lambda: pair.services[0].node.status()["leader"] is None)
+    assert opens(pair.webs[0], shared) == 200
+    with monkeypatch.context() as patch:
+        patch.setattr(desk_links, "LINK_CHANGE_SECONDS", 0.2)
+        revoked = command(first, "revoke")
+        issued = command(first, "token", "--desk", "Hal")
+    assert revoked.exit_code == 0
+    assert "the other hosts still accept" in revoked.stderr
+    assert opens(pair.webs[0], shared) == 401
+    assert "only this node accepts the link" in issued.stderr
+
+    pair.restart(1)
+    own = issued.stdout.strip().split("#token=")[1]
+    assert pair.answers(own) == [200, 401]
+    assert pair.answers(own.replace(b"Hal".hex(), b"Ida".hex(), 1)) == [401, 401]
+    assert pair.answers(shared) == [401, 200]
+    command(first, "revoke")
+    assert pair.answers(own) == [401, 401]
+    assert pair.answers(shared) == [401, 401]
+
+
+def test_a_restore_revives_no_link(pair: Pair, tmp_path: Path) -> None:
+    token = issue(pair.paths[0], "Jo")
+    pair.webs[0].control.backup(tmp_path / "backup")
+    raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx9", listen=("127.0.0.1", free_ports(1)[0]))
+    with Service(tmp_path / "new", policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=60):
+        assert opens(WebClient(tmp_path / "new"), token) == 401
