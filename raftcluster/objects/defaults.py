@@ -8,6 +8,7 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
+import builtins
 import collections
 import dataclasses
 import dis
@@ -75,7 +76,7 @@ def _names_only_constants(function: types.FunctionType, callers: tuple[Any, ...]
         enclosed = [cell.cell_contents for cell in function.__closure__ or ()]
     except ValueError:  # The enclosing function has not set the variable yet.
         return False
-    names = {**function.__builtins__, **function.__globals__, **dict(zip(code.co_freevars, enclosed, strict=True))}
+    names = {**vars(builtins), **function.__globals__, **dict(zip(code.co_freevars, enclosed, strict=True))}
     named = None
     for step in dis.get_instructions(code):
         if step.opname in ("LOAD_GLOBAL", "LOAD_DEREF"):
