@@ -5,10 +5,13 @@ The only name server is on the host's loopback.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from contextlib import ExitStack
 from pathlib import Path
 
+from raftcluster.mail.greylist.dns.nameservers import Nameservers
+from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
@@ -67,3 +70,13 @@ def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, t
         told = eventually(lambda: re.search("(?s).*waited.*", node.said(*retry)), 60, "the pool's wait is over")[0]
         assert re.search(r"^first seen +\d", told, re.MULTILINE) and re.search("^pool +pool.test", told, re.MULTILINE)
         assert [answer(client, "a@pool.test") for client in ("198.51.100.7", "203.0.113.7")] == [250, 450]
+
+
+def test_a_link_local_name_server_is_reached_through_its_zone(hosts: Hosts) -> None:
+    assert hosts.run(1, "ip", "address", "add", "fe80::53/64", "dev", "lo", "nodad").returncode == 0
+    with hosts.inside(1), NameServer(host="fe80::53%lo") as server:
+        server.add("short.test", "TXT", '"one datagram"')
+        server.add("long.test", "TXT", *(f'"{number:0200}"' for number in range(10)))  # This answer needs TCP.
+        resolver = CachingResolver(Nameservers.of(server.address))
+        assert asyncio.run(resolver.query("short.test", "TXT")) == ["one datagram"]
+        assert len(asyncio.run(resolver.query("long.test", "TXT"))) == 10

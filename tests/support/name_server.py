@@ -14,21 +14,27 @@ import dns.message
 import dns.rcode
 import dns.rrset
 
+from raftcluster.transport import sockets
+
 
 class NameServer:
     """Answers from the records that were added: by UDP, and by TCP if that is too small."""
 
-    def __init__(self, port: int = 0) -> None:
+    def __init__(self, port: int = 0, host: str = "127.0.0.1") -> None:
         self._records: dict[tuple[str, str], dns.rrset.RRset] = {}
-        self._socket, self._listener = _bind(port)
+        self._socket, self._listener = _bind(host, port)
         self._tcp_thread = threading.Thread(target=self._serve_tcp, daemon=True)
         self._thread = threading.Thread(target=self._serve, daemon=True)
-        self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
+        self.address = sockets.text((host, self._socket.getsockname()[1]))
         self.asked: list[str] = []
         """The names of all questions."""
         self.codes: dict[str, dns.rcode.Rcode | None] = {}
         """The end of a name -> the error for it; None for no answer."""
         self.absent_ttl = 3600
+        self.only_refers = False
+        """While it is set, the server names the root's servers instead of an answer, as one without recursion does."""
+        self.sends_strays = False
+        """While it is set, datagrams that are no reply to the question come before each answer."""
         self.awake = threading.Event()
         """Answers are held back while it is cleared."""
         self.awake.set()
@@ -59,6 +65,9 @@ class NameServer:
     def _serve(self) -> None:
         while (received := self._socket.recvfrom(4096))[0]:
             if response := self._response(received[0], 1_232):
+                other_id = bytes([response[0] ^ 1]) + response[1:]
+                for stray in (b"", other_id, received[0]) if self.sends_strays else ():
+                    self._socket.sendto(stray, received[1])
                 self._socket.sendto(response, received[1])
 
     def _serve_tcp(self) -> None:
@@ -78,6 +87,8 @@ class NameServer:
             if codes[0] is None:
                 return b""
             response.set_rcode(codes[0])
+        elif self.only_refers:
+            response.authority.append(dns.rrset.from_text(".", 3600, "IN", "NS", "a.root.example."))
         elif records := self._records.get((name, question.rdtype.name)):
             response.answer.append(records)
         else:
@@ -86,10 +97,12 @@ class NameServer:
         return response.to_wire(max_size=longest, prefer_truncation=True)
 
 
-def _bind(port: int) -> tuple[socket.socket, socket.socket]:
+def _bind(host: str, port: int) -> tuple[socket.socket, socket.socket]:
     """A socket for UDP and one for TCP, with the same port."""
+    family, _, _, _, address = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0]
     while True:
-        listener, udp = socket.create_server(("127.0.0.1", port)), socket.socket(type=socket.SOCK_DGRAM)
+        listener = socket.create_server(address, family=family)
+        udp = socket.socket(family, socket.SOCK_DGRAM)
         try:
             udp.bind(listener.getsockname())
             return udp, listener

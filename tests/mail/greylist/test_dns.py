@@ -15,7 +15,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
+import dns.flags
+import dns.message
 import dns.rcode
+import dns.rrset
 import pytest
 import spftrace.evaluator
 
@@ -28,9 +31,9 @@ from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.dns import nameservers as system
 from raftcluster.mail.greylist.dns import probes as dns_probes
 from raftcluster.mail.greylist.dns import resolver as dns_resolver
-from raftcluster.mail.greylist.dns import service
+from raftcluster.mail.greylist.dns import service, wire
 from raftcluster.mail.greylist.dns import spf as dns_spf
-from raftcluster.mail.greylist.dns.facts import DnsQuestion
+from raftcluster.mail.greylist.dns.facts import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
 from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.dns.service import Lookups
@@ -681,27 +684,123 @@ def resolv_conf(server: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     return path
 
 
-@pytest.mark.parametrize("fault", ["mute", "closed", "refusing"])
+@pytest.mark.parametrize("fault", ["mute", "closed", "refusing", "referring"])
 def test_a_dead_first_server_is_passed_over_and_logged(
     server: NameServer, host: LocalHost, fault: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    def is_forgery_found(domain: str) -> bool:
+        server.spf(domain, "-all")
+        return greylist.explain("192.0.2.7", f"a@{domain}", "b@example.org")["spf"] == "fail"
+
+    async def probe_briefly(asked: Any, question: bytes, deadline: float) -> Any:
+        return await dns_resolver.exchange(asked, question, 0.01 if asked == nameservers.addresses[0] else deadline)
+
     with ExitStack() as stack:
         with ExitStack() as running:
             first = running.enter_context(NameServer())
-            first.codes[""] = dns.rcode.REFUSED if fault == "refusing" else None
+            if fault == "referring":
+                first.only_refers = True
+            else:
+                first.codes[""] = dns.rcode.REFUSED if fault == "refusing" else None
             if fault != "closed":
                 stack.enter_context(running.pop_all())
+        if fault == "mute":
+            monkeypatch.setattr(dns_probes, "exchange", probe_briefly)
         nameservers = Nameservers.of([first.address, server.address])
         greylist = stack.enter_context(closing(Greylist(host, nameservers=nameservers)))
-        for domain in ("a.example", "b.example", "c.example"):
-            server.spf(domain, "-all")
-            greylist.lists.add("allow", "sender-domain", domain)
-            assert greylist.check(**MAIL | {"sender": f"a@{domain}"}, deadline=60).reason == "new"
-            monkeypatch.setattr(dns_resolver, "DNS_NEXT_SERVER_SECONDS", 60.0)
-        assert not {"b.example", "c.example"} & set(first.asked)
-        if fault != "mute":  # Its probes take a check's wait, which is a minute here.
-            eventually(lambda: first.address.replace(":", " port ") in caplog.text)
+        assert is_forgery_found("a.example")
+        eventually(lambda: first.address.replace(":", " port ") in caplog.text)
+        assert is_forgery_found("b.example")
+        assert "b.example" not in first.asked
         assert greylist.troubles() == {}
+
+
+@pytest.fixture
+def public() -> Iterator[NameServer]:
+    """A second name server, which the block list `bl.example` refuses."""
+    with NameServer() as public:
+        for number in range(256):
+            public.add(f"{number}.2.0.192.bl.example", "A", "127.255.255.254")
+        yield public
+
+
+def is_listed(lookups: Lookups, number: int) -> bool:
+    found: SimpleQueue[Any] = SimpleQueue()
+    lookups.ask(DnsQuestion(ip_address(f"192.0.2.{number}"), "", "", ("bl.example",)), 60, found.put)
+    return bool(found.get(timeout=60).listed_by)
+
+
+def test_one_slow_answer_does_not_move_the_block_lists_to_the_second_server(
+    server: NameServer, public: NameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dns_resolver, "DNS_NEXT_SERVER_SECONDS", 0.0)
+    for number in range(20):
+        server.add(f"{number}.2.0.192.bl.example", "A", "127.0.0.2")
+    server.codes["slow.example"] = None
+    public.spf("slow.example", "-all")
+    with closing(Lookups(Nameservers.of([server.address, public.address]))) as lookups:
+        found: SimpleQueue[Any] = SimpleQueue()
+        lookups.ask(DnsQuestion(ip_address("192.0.2.7"), "a@slow.example", "", ()), 60, found.put)
+        assert found.get(timeout=60).spf == SpfResult("fail")
+        assert all(is_listed(lookups, number) for number in range(20))
+    assert not [name for name in public.asked if name.endswith("bl.example")]
+
+
+def test_the_first_server_is_asked_again_once_it_works(
+    server: NameServer, public: NameServer, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.add("7.2.0.192.bl.example", "A", "127.0.0.2")
+    server.codes[""] = dns.rcode.SERVFAIL
+    monkeypatch.setattr(dns_resolver, "DNS_QUERY_SECONDS", 0.3)
+    with closing(Lookups(Nameservers.of([server.address, public.address]))) as lookups:
+        assert not is_listed(lookups, 7)
+        eventually(lambda: server.address.replace(":", " port ") in caplog.text)
+        server.codes.clear()
+        eventually(lambda: is_listed(lookups, 7))  # The refusal's time to live of an hour does not count.
+
+
+def test_a_server_that_only_refers_is_an_alarm(server: NameServer, greylist: Greylist) -> None:
+    server.only_refers = True
+    assert greylist.explain("192.0.2.7", "a@shop.example", "b@example.org")["spf"] == "temperror"
+    eventually(lambda: "dns" in greylist.troubles())
+
+
+@pytest.mark.parametrize(
+    ("flags", "kinds", "is_absence"),
+    [
+        ("QR RA", ["SOA", "NS"], True),
+        ("QR", ["SOA"], True),
+        ("QR RA", [], True),
+        ("QR AA", [], True),
+        ("QR RA", ["NS"], False),
+        ("QR", [], False),
+    ],
+)
+def test_an_empty_answer_is_told_from_a_referral(flags: str, kinds: list[str], is_absence: bool) -> None:
+    question = wire.to_question(b"id", "shop.example", "TXT")
+    response = dns.message.make_response(dns.message.from_wire(question))
+    response.flags = dns.flags.from_text(flags)
+    records = {"SOA": ". . 1 1 1 1 60", "NS": "ns.example."}
+    response.authority += [dns.rrset.from_text("example.", 60, "IN", kind, records[kind]) for kind in kinds]
+    assert (wire.to_answer(question, response.to_wire()) is not None) == is_absence
+
+
+def test_datagrams_that_are_no_reply_are_skipped(server: NameServer, greylist: Greylist) -> None:
+    server.sends_strays = True
+    server.spf("shop.example", "-all")
+    assert greylist.explain("192.0.2.7", "a@shop.example", "b@example.org")["spf"] == "fail"
+    assert server.asked == ["shop.example"]
+
+
+def test_a_refusal_without_the_question_is_a_reply() -> None:
+    question = wire.to_question(b"id", "shop.example", "TXT")
+    refusal = b"id\x81\x05" + bytes(8)
+    assert wire.is_reply(question, refusal)
+    assert wire.to_answer(question, refusal) is None
+
+
+def test_the_zone_of_a_server_keeps_its_case() -> None:
+    assert Nameservers.of("FE80::1%enX0").addresses == (("fe80::1%enX0", 53),)
 
 
 @pytest.mark.parametrize("code", [dns.rcode.SERVFAIL, None])

@@ -40,10 +40,11 @@ class Nameservers(NamedTuple):
         subject = VARIABLE if given is None else "nameserver"
         if given is None:
             given = os.environ.get(VARIABLE, "").strip() or "system"
-        words = (given if isinstance(given, str) else " ".join(map(str, given))).lower().replace(",", " ").split()
-        if words in ([], ["none"]):
+        words = (given if isinstance(given, str) else " ".join(map(str, given))).replace(",", " ").split()
+        keyword = " ".join(words).lower()  # Addresses keep their case, because a zone is the name of an interface.
+        if keyword in ("", "none"):
             return None
-        return cls(() if words == ["system"] else tuple(_address(word, subject) for word in words))
+        return cls(() if keyword == "system" else tuple(_address(word, subject) for word in words))
 
     def servers(self) -> tuple[Server, ...]:
         """The addresses, or those that /etc/resolv.conf has now."""

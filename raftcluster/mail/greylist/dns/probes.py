@@ -37,7 +37,6 @@ class Probes:
         self.resolver = CachingResolver(nameservers, self.test_servers)
         self.silence = ""
         """The reason why no name server works; empty while one does."""
-        self._failing: list[Server] = []
         self._is_in_doubt = False
         self._testing: asyncio.Task[None] | None = None
         self._zones: dict[str, str] = {}
@@ -57,24 +56,27 @@ class Probes:
         return refusal if time.monotonic() < end else self._zones.get(zone, "")
 
     def test_servers(self) -> None:
-        """Have the name servers tested soon, and again and again while none works."""
+        """Have the name servers tested soon, and again and again while the first does not work."""
         self._is_in_doubt = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())
 
     async def _test_servers(self) -> None:
-        while self._is_in_doubt or self.silence:
+        while self._is_in_doubt or self.silence or self._is_first_failing():
             self._is_in_doubt = False
             servers = self.resolver.nameservers.servers()
             works = await asyncio.gather(*map(_works, servers))
             failing = [server for server, is_working in zip(servers, works, strict=True) if not is_working]
             names = ", ".join(f"{host} port {port}" for host, port in failing)
             problem = f"these name servers do not answer, or too late: {names}"
-            if failing and failing != self._failing:
+            if failing and failing != self.resolver.failing:
                 log.warning("%s", problem)
-            self._failing = failing
+            self.resolver.failing = failing
             self.silence = "" if any(works) else problem if servers else f"{RESOLV_CONF} names no name server"
             await asyncio.sleep(DNS_PROBE_SECONDS)
+
+    def _is_first_failing(self) -> bool:
+        return any(each in self.resolver.failing for each in self.resolver.nameservers.servers()[:1])
 
     def note_answer(self, zone: str, addresses: list[str]) -> None:
         """Remember a refusal: a list that is over its quota may still answer for its test entries."""
@@ -102,7 +104,7 @@ class Probes:
 
     async def _addresses(self, name: str) -> list[str] | None:
         for _ in range(DNS_PROBES):
-            if (answer := await self.resolver.ask(name.rstrip("."), "A")) is not None:
+            if (answer := await self.resolver.ask_block_list(name.rstrip("."))) is not None:
                 return answer.texts
         return None
 

@@ -1,4 +1,9 @@
-"""DNS questions to a node's name servers, with a cache. Thread: one event loop."""
+"""DNS questions to a node's name servers, with a cache. Thread: one event loop.
+
+The servers are asked in the order in which they were given, as resolv.conf(5) does. Sites rely on that: their own
+resolver comes first, and block lists refuse the public one behind it. A slow or failed answer may be the fault of a
+sender's domain, so it never changes the order. Only a server whose probes fail is asked last, until a probe succeeds.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +11,18 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftcluster.internal.limits import KIB
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns.cache import Cache
 from raftcluster.mail.greylist.dns.nameservers import Nameservers, Server
-from raftcluster.mail.greylist.dns.wire import DnsAnswer, is_truncated, to_answer, to_question
+from raftcluster.mail.greylist.dns.wire import DnsAnswer, is_reply, is_truncated, to_answer, to_question
 
 DNS_NEXT_SERVER_SECONDS: Final = 0.2
-"""When a name server has not answered for this long, the next one is asked too."""
+"""When a name server has not answered for this long, the next one is asked too, unless a block list is asked."""
 DNS_QUERY_SECONDS: Final = 5.0
 """One question may take this long. A question that has failed is not repeated for the same time."""
 DNS_CACHE_BYTES: Final = 8_192 * KIB
@@ -31,6 +37,10 @@ Key = tuple[str, str]
 """A name in lower case without a final dot, and a kind of record."""
 
 
+_Outcome = tuple[Server | None, DnsAnswer | None]
+"""The server that has answered, if any has, and the answer."""
+
+
 class CachedAnswer(NamedTuple):
     """Records, and the moment of `time.monotonic()` at which they expire."""
 
@@ -42,17 +52,23 @@ class CachingResolver:
     """Keeps answers for their time to live, and sends equal questions that overlap once."""
 
     def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None] = lambda: None) -> None:
-        """`on_failure` is called when the preferred server has not answered, which may be the fault of the name."""
-        self.nameservers, self._on_failure = nameservers, on_failure
+        """`on_failure` is called when the server asked first has not answered, which may be the name's fault."""
+        self.nameservers = nameservers
+        self._on_failure = on_failure
         self._cache: Cache[Key, CachedAnswer] = Cache(DNS_CACHE_BYTES)
         self._pending: dict[Key, asyncio.Task[CachedAnswer]] = {}
-        self._preferred: Server | None = None
-        """The server that has answered last."""
+        self.failing: Collection[Server] = ()
+        """The servers whose last probes have failed. They are asked after the others."""
 
     async def query(self, name: str, kind: str) -> Texts:
         """The records of the kind A, AAAA, MX, PTR or TXT."""
         key = (name.lower().rstrip("."), kind)
         return (self.cached(key) or await self.fetch(key)).texts
+
+    async def query_block_list(self, name: str) -> Texts:
+        """The addresses that a block list has under this name."""
+        key = (name.lower().rstrip("."), "A")
+        return (self.cached(key) or await self.fetch(key, is_block_list=True)).texts
 
     def cached(self, key: Key) -> CachedAnswer | None:
         """The answer, if the cache has it."""
@@ -60,55 +76,72 @@ class CachingResolver:
             self._cache.touch(key)
         return answer
 
-    def fetch(self, key: Key) -> asyncio.Future[CachedAnswer]:
+    def fetch(self, key: Key, *, is_block_list: bool = False) -> asyncio.Future[CachedAnswer]:
         """Ask the name servers, and fill the cache."""
         if key not in self._pending:
-            self._pending[key] = asyncio.create_task(self._fetch(key))
+            self._pending[key] = asyncio.create_task(self._fetch(key, is_block_list))
         return asyncio.shield(self._pending[key])
 
-    async def _fetch(self, key: Key) -> CachedAnswer:
+    async def _fetch(self, key: Key, is_block_list: bool) -> CachedAnswer:
+        name, kind = key
         try:
-            texts, lifetime = await self.ask(*key) or (None, DNS_QUERY_SECONDS)
+            found = await (self.ask_block_list(name) if is_block_list else self.ask(name, kind))
         finally:
             del self._pending[key]
+        texts, lifetime = found or (None, DNS_QUERY_SECONDS)
         answer = CachedAnswer(texts, time.monotonic() + lifetime)
         self._cache.put(key, answer, answer.expires, _size(texts))
         return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
         """The first answer of any server, past the cache. The next server is asked as soon as one fails or is slow."""
+        return (await self._ask_servers(name, kind, DNS_NEXT_SERVER_SECONDS))[1]
+
+    async def ask_block_list(self, name: str) -> DnsAnswer | None:
+        """A block list's answer, past the cache. The next server is asked only when one has failed.
+
+        The list may refuse another server than the first, or tell it that nobody is listed. So such an answer is kept
+        only briefly.
+        """
+        server, answer = await self._ask_servers(name, "A", None)
+        if answer is not None and server in self.nameservers.servers()[1:]:
+            return answer._replace(lifetime=min(answer.lifetime, DNS_QUERY_SECONDS))
+        return answer
+
+    async def _ask_servers(self, name: str, kind: str, patience: float | None) -> _Outcome:
+        """Ask the servers in their order. `patience` is the time after which the next is asked, too; None for never."""
         try:
             question = to_question(os.urandom(2), name, kind)
         except ValueError:
             question = b""
         if not question or not self.nameservers.may_ask_for(name):
-            return DnsAnswer([], limits.DNS_ABSENT_SECONDS)
-        servers = sorted(self.nameservers.servers(), key=lambda each: each != self._preferred)
+            return None, DnsAnswer([], limits.DNS_ABSENT_SECONDS)
+        servers = sorted(self.nameservers.servers(), key=lambda each: each in self.failing)
         if len(servers) == 1:
-            server, answer = servers[0], await exchange(servers[0], question, DNS_QUERY_SECONDS)
+            outcome: _Outcome = (servers[0], await exchange(servers[0], question, DNS_QUERY_SECONDS))
         else:
-            server, answer = await _first_answer(servers, question) or (("", 0), None)
-        if answer is not None:
-            self._preferred = server
+            outcome = await _first_answer(servers, question, patience)
+        server, answer = outcome
         if answer is None or server != servers[0]:
             self._on_failure()
-        return answer
+        return outcome
 
 
-async def _first_answer(servers: list[Server], question: bytes) -> tuple[Server, DnsAnswer] | None:
-    unasked, attempts = servers[::-1], dict[asyncio.Task[DnsAnswer | None], Server]()
+async def _first_answer(servers: list[Server], question: bytes, patience: float | None) -> _Outcome:
+    unasked = servers[::-1]
+    attempts: dict[asyncio.Task[DnsAnswer | None], Server] = {}
     try:
         while unasked or attempts:
             if unasked:
                 server = unasked.pop()
                 attempts[asyncio.create_task(exchange(server, question, DNS_QUERY_SECONDS))] = server
-            pause = DNS_NEXT_SERVER_SECONDS if unasked else None
+            pause = patience if unasked else None
             done, _ = await asyncio.wait(attempts, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:
                 server = attempts.pop(attempt)
                 if (answer := attempt.result()) is not None:
                     return server, answer
-        return None
+        return None, None
     finally:
         for attempt in attempts:
             attempt.cancel()
@@ -123,18 +156,37 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
     try:
         with socket.socket(socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.setblocking(False)
-            udp.connect(server)
-            for seconds in deadline / 3, deadline * 2 / 3:
-                udp.send(question)
-                if await _is_readable(udp.fileno(), seconds):
-                    break
-            message = udp.recv(65_535)
+            udp.connect(_socket_address(server))
+            message = await _exchange_by_udp(udp, question, deadline / 3)
+            message = message or await _exchange_by_udp(udp, question, deadline * 2 / 3)
         if is_truncated(message):
             async with asyncio.timeout(end - time.monotonic()):
                 message = await _exchange_by_tcp(server, question)
-    except (OSError, EOFError):
+    except (OSError, EOFError, OverflowError):
         return None
     return to_answer(question, message)
+
+
+def _socket_address(server: Server) -> tuple[str, int] | tuple[str, int, int, int]:
+    """Return the address for `connect`, which takes the zone of `fe80::1%eth0` only as a number. Raises `OSError`."""
+    address, port = server
+    host, _, zone = address.partition("%")
+    if not zone:
+        return server
+    return host, port, 0, int(zone) if zone.isdecimal() else socket.if_nametoindex(zone)
+
+
+async def _exchange_by_udp(udp: socket.socket, question: bytes, seconds: float) -> bytes:
+    """Send the question once, and return the reply, or nothing if none comes in time. Other datagrams are skipped."""
+    end = time.monotonic() + seconds
+    udp.send(question)
+    while seconds > 0 and await _is_readable(udp.fileno(), seconds):
+        with suppress(BlockingIOError):  # The kernel has dropped a damaged datagram.
+            message = udp.recv(65_535)
+            if is_reply(question, message):
+                return message
+        seconds = end - time.monotonic()
+    return b""
 
 
 async def _is_readable(descriptor: int, seconds: float) -> bool:

@@ -189,7 +189,7 @@ class Lookups:
                 log.warning("a DNS look-up failed: %.200a", error)
 
         async def ask_dnsbl(zone: str) -> None:
-            addresses = await self._resolver.query(f"{blocklists.entry_of(question.client)}.{zone}", "A") or []
+            addresses = await self._resolver.query_block_list(f"{blocklists.entry_of(question.client)}.{zone}") or []
             self._probes.note_answer(zone, addresses)
             if blocklists.is_listing(addresses):
                 facts.listed_by = blocklists.without_keys(zone)

@@ -25,9 +25,22 @@ DNS_CACHE_SECONDS: Final = 3_600.0
 KINDS: Final = {"A": 1, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28}
 UDP_BYTES: Final = 1_232  # fits every link that carries IPv6
 
-_SOA, _OPT, _INTERNET = 6, 41, 1
-_IS_ANSWER, _TRUNCATED, _RECURSE, _CODE = 0x8000, 0x0200, 0x0100, 0x000F
-_NO_ERROR, _NO_SUCH_NAME = 0, 3
+# Kinds and the class of records.
+_NS: Final = 2
+_SOA: Final = 6
+_OPT: Final = 41
+_INTERNET: Final = 1
+
+# The flags of a message, and the codes in their last four bits.
+_IS_ANSWER: Final = 0x8000
+_IS_AUTHORITATIVE: Final = 0x0400
+_TRUNCATED: Final = 0x0200
+_RECURSE: Final = 0x0100
+_CAN_RECURSE: Final = 0x0080
+_CODE: Final = 0x000F
+_NO_ERROR: Final = 0
+_NO_SUCH_NAME: Final = 3
+
 _POINTER: Final = 0xC0
 _HEAD: Final = struct.Struct(">2sHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
@@ -59,23 +72,53 @@ def is_truncated(message: bytes) -> bool:
     return bool(int.from_bytes(message[2:4]) & _TRUNCATED)
 
 
+def is_reply(question: bytes, message: bytes) -> bool:
+    """Return True if the message replies to this question, be it with an error. It repeats the id and the question."""
+    if len(message) < _HEAD.size or message[:2] != question[:2]:
+        return False
+    _, flags, questions, _, _, _ = _HEAD.unpack_from(message)
+    if not flags & _IS_ANSWER:
+        return False
+    if not questions:  # Some servers leave the question out when they refuse it.
+        return flags & _CODE not in (_NO_ERROR, _NO_SUCH_NAME)
+    end = len(question) - len(_EDNS)
+    return questions == 1 and message[_HEAD.size : end].lower() == question[_HEAD.size : end].lower()
+
+
 def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
     """Return the answer in a message.
 
-    The result is None if the server has failed or refused, or if the message is no answer to the question.
+    The result is None if the server has failed or refused, if it does not look names up for its clients, or if the
+    message is no reply to the question.
     """
+    if not is_reply(question, message):
+        return None
+    _, flags, _, answers, authorities, _ = _HEAD.unpack_from(message)
+    code = flags & _CODE
+    if code not in (_NO_ERROR, _NO_SUCH_NAME):
+        return None
     start = len(question) - len(_EDNS)
-    if message[:2] != question[:2] or message[_HEAD.size : start].lower() != question[_HEAD.size : start].lower():
-        return None
-    _, flags, questions, answers, authorities, _ = _HEAD.unpack_from(message)
-    if not flags & _IS_ANSWER or questions != 1 or flags & _CODE not in (_NO_ERROR, _NO_SUCH_NAME):
-        return None
+    reader = _Reader(message)
     try:
-        return _Reader(message).answer(start, int.from_bytes(question[start - 4 : start - 2]), answers, authorities)
+        answer = reader.answer(start, int.from_bytes(question[start - 4 : start - 2]), answers, authorities)
     except OverflowError:
         return DnsAnswer(None, limits.DNS_ABSENT_SECONDS)
     except (struct.error, IndexError, ValueError):
         return None
+    if code == _NO_ERROR and not answer.texts and not _proves_absence(flags, reader.authority_kinds):
+        return None
+    return answer
+
+
+def _proves_absence(flags: int, authority_kinds: set[int]) -> bool:
+    """Return True if a reply without records and without an error says that there are none.
+
+    A server that does not recurse sends such a reply, too. It refers the client to other servers (RFC 2308, 2.2), or
+    says nothing at all.
+    """
+    if _SOA in authority_kinds:
+        return True
+    return _NS not in authority_kinds and bool(flags & (_IS_AUTHORITATIVE | _CAN_RECURSE))
 
 
 class _Reader:
@@ -84,6 +127,8 @@ class _Reader:
     def __init__(self, message: bytes) -> None:
         self._message = message
         self._steps = iter(range(DNS_ANSWER_PARTS))
+        self.authority_kinds: set[int] = set()
+        """The kinds of the records in the authority section, which is read only if the wanted records are missing."""
 
     def answer(self, at: int, wanted: int, answers: int, authorities: int) -> DnsAnswer:
         """The server has followed aliases, so the owners of the records do not matter."""
@@ -102,8 +147,10 @@ class _Reader:
                 lifetime = min(lifetime, seconds)
                 if kind == wanted:
                     texts.append(self._text(kind, at - size, at))
-            elif kind == _SOA:  # Its last field is the lifetime of an absence (RFC 2308, 5).
-                lifetime = min(lifetime, seconds, int.from_bytes(message[at - 4 : at]))
+            else:
+                self.authority_kinds.add(kind)
+                if kind == _SOA:  # Its last field is the lifetime of an absence (RFC 2308, 5).
+                    lifetime = min(lifetime, seconds, int.from_bytes(message[at - 4 : at]))
         return DnsAnswer(texts, lifetime if texts else min(lifetime, limits.DNS_ABSENT_SECONDS))
 
     def _text(self, kind: int, at: int, end: int) -> str:
