@@ -178,7 +178,12 @@ def forget(reason: str, **selection: Any) -> None:
 @greylist.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @click.option(
-    "--format", "form", type=click.Choice(["jsonl", "csv"]), default="jsonl", show_default=True, help="Format."
+    "--format",
+    "form",
+    type=click.Choice(["jsonl", "csv"], case_sensitive=False),
+    default="jsonl",
+    show_default=True,
+    help="Format.",
 )
 def export(form: Literal["jsonl", "csv"], file: Path) -> None:
     """Write all triplets to the new FILE, for `import`. It ends with a checksum."""

@@ -30,7 +30,7 @@ from raftcluster.internal.arguments import to_networks
 
 _WATCH_SECONDS = 1.0
 _SKIPPED_LINES = 50
-_EFFECT = click.Choice(["allow", "greylist", "opt-in", "opt-out"])
+_EFFECT = click.Choice(["allow", "greylist", "opt-in", "opt-out"], case_sensitive=False)
 _RULES = {
     "": "No entry decides: the mail is greylisted, unless it is exempt or known; see `greylist explain`.",
     "listed": "The mail is greylisted, whatever else would exempt it.",
@@ -43,7 +43,9 @@ entry_arguments = options(
     click.argument("effect", type=_EFFECT),
     click.argument(
         "kind",
-        type=click.Choice(["client", "client-name", "sender", "sender-domain", "recipient", "recipient-domain"]),
+        type=click.Choice(
+            ["client", "client-name", "sender", "sender-domain", "recipient", "recipient-domain"], case_sensitive=False
+        ),
     ),
     click.argument("pattern"),
 )
@@ -155,7 +157,7 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 )
 @click.option(
     "--about",
-    type=click.Choice(["client", "sender", "recipient"]),
+    type=click.Choice(["client", "sender", "recipient"], case_sensitive=False),
     help="The part of a mail that the lines name.",
     show_default="as the file's name says, else client",
 )

@@ -109,7 +109,7 @@ def version() -> None:
 
 
 @click.command()
-@click.argument("shell", type=click.Choice(list(_COMPLETION)), default="bash")
+@click.argument("shell", type=click.Choice(list(_COMPLETION), case_sensitive=False), default="bash")
 def completion(shell: str) -> None:
     """Print the command that installs tab completion for SHELL."""
     click.echo(_COMPLETION[shell])

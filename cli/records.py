@@ -50,7 +50,7 @@ def audit(limit: int) -> None:
 @click.option(
     "--format",
     "form",
-    type=click.Choice(["postgrey", "postgreyreport"]),
+    type=click.Choice(["postgrey", "postgreyreport"], case_sensitive=False),
     help="Print lines as postgrey logs them, or input for postgreyreport: docs/report.md.",
 )
 @click.option("--client", type=to_client, metavar="TEXT", help="Only this address, network or host name.")

@@ -98,7 +98,13 @@ class _WithVariables(click.Command):
     help="Name server for SPF and DNSBLs: ADDRESS[:PORT], system or none.",
     show_default="system",
 )
-@click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Lowest level to log.")
+@click.option(
+    "--log-level",
+    type=click.Choice(LEVELS, case_sensitive=False),
+    default="info",
+    show_default=True,
+    help="Lowest level to log.",
+)
 def serve(
     app: str | None,
     policy: str,

@@ -12,9 +12,9 @@ from typing import Any
 from raftcluster.assembly.client import Client
 from raftcluster.codec import Value
 from raftcluster.config.rules import canonical, override
-from raftcluster.internal.arguments import to_seconds
 from raftcluster.mail.greylist.lists.patterns import to_ascii, to_pattern
-from raftcluster.mail.greylist.machine.settings import DURATIONS, Settings
+from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.setting_texts import to_stored
 
 
 def has_value(client: Client, key: str, value: Value, node: str | None, *, is_local: bool) -> bool:
@@ -44,10 +44,7 @@ def has_settings(client: Client, wanted: Mapping[str, Value]) -> bool:
     current, defaults = client.greylist.settings(consistency="linearizable"), Settings().values()
 
     def holds(name: str, value: Value) -> bool:
-        if value is None:
-            value = defaults.get(name)
-        elif name in DURATIONS and isinstance(value, str):
-            value = to_seconds(value, name)
+        value = defaults.get(name) if value is None else to_stored(name, value)
         return bool(value == current[name]) and isinstance(value, bool) == isinstance(current[name], bool)
 
     return all(name in current and holds(name, value) for name, value in wanted.items())

@@ -144,6 +144,15 @@ def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
     assert "training=on" in str(stored("enabled=false"))
 
 
+def test_a_choice_is_read_in_any_case(service: Service) -> None:
+    assert json.loads(run(service, "greylist", "settings", "spf=OFF", "--json").stdout)["spf"] == "off"
+    again = run(service, "greylist", "settings", "spf=Off", "--if-needed", "--json")
+    assert json.loads(again.stdout)["changed"] is False
+    assert run(service, "greylist", "lists", "add", "Allow", "SENDER", "ann@example.org").exit_code == 0
+    (entry,) = service.node.greylist.lists.show()["entries"]
+    assert (entry["effect"], entry["kind"]) == ("allow", "sender")
+
+
 def test_a_registered_setting_is_read_by_its_type(service: Service) -> None:
     class Banner(msgspec.Struct):
         text: str = ""

@@ -31,7 +31,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import Answers, twin
-from raftcluster.internal.arguments import check_deadline, to_count, to_seconds
+from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.feature_gate import OPEN, FeatureGate
 from raftcluster.internal.host import Consistency, Host, Outage
@@ -77,7 +77,6 @@ from raftcluster.mail.greylist.machine.rules import PASS
 from raftcluster.mail.greylist.machine.settings import (
     ANY_DELAY,
     DELAY_MIN_PRODUCTION,
-    DURATIONS,
     SHORT_DELAY,
     Settings,
     SettingsRevision,
@@ -86,6 +85,7 @@ from raftcluster.mail.greylist.machine.settings import (
 )
 from raftcluster.mail.greylist.records_api import Records
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.setting_texts import to_stored
 from raftcluster.mail.greylist.verdict import Verdict
 
 log = logging.getLogger("raftcluster.greylist")
@@ -745,10 +745,7 @@ class Greylist:
             OutcomeUnknown: The change was sent, and may or may not take effect.
         """
         check_names(changes)
-        changes = {
-            name: to_seconds(value, name) if name in DURATIONS and isinstance(value, str) else value
-            for name, value in changes.items()
-        }
+        changes = {name: to_stored(name, value) for name, value in changes.items()}
         delay = changes.get("delay")
         short = isinstance(delay, int | float) and delay < DELAY_MIN_PRODUCTION
         if short:

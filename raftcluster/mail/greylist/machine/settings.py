@@ -327,6 +327,7 @@ NAMES: Final = tuple(field.name for field in fields(Settings))
 _VALIDATED: Final = tuple(dict.fromkeys((*_FIRST, *NAMES)))
 _TYPES: Final = get_type_hints(Settings, include_extras=True)
 DURATIONS: Final = frozenset(name for name in NAMES if _TYPES[name] in (Seconds, SecondsOrZero))
+CHOICES: Final = frozenset(name for name in NAMES if get_origin(_TYPES[name]) is Literal)
 
 
 def features_needed(changes: Mapping[str, Value]) -> list[str]:
