@@ -280,6 +280,25 @@ def test_secrets_as_people_save_them(tmp_path: Path) -> None:
         assert SECRET not in str(raised.value)
 
 
+@pytest.mark.parametrize(
+    "secret",
+    [
+        "12345678" * 4,
+        "changeme-" * 3 + "changeme",
+        "{{ vault_raftcluster_forming_secret }}",
+        "<%= @raftcluster_forming_secret_text %>",
+        "${RAFTCLUSTER_FORMING_SECRET_OF_PRODUCTION}",
+    ],
+)
+def test_no_cluster_is_founded_with_a_secret_that_is_easy_to_guess(hosts: Hosts, secret: str) -> None:
+    roster = hosts.roster(1, secret, peers=hosts.peers[:1])  # A member that has this secret can still start.
+    hosts.logged("is too weak")
+    with pytest.raises(Refusal, match=r"too weak.*openssl rand") as raised:
+        Service(hosts.folder / "mx1", policy=None, nameservers="none", roster=roster).form()
+    assert "".join(secret.split()) not in str(raised.value) + hosts.log.text
+    assert not hosts.has_node(1)
+
+
 def test_serve_needs_all_three_settings(tmp_path: Path) -> None:
     done = run(tmp_path, "serve", "--peers", "mx1")
     assert done.returncode == 2 and "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr

@@ -192,6 +192,7 @@ class EmptyHost:
         return {**place, "product": self._product, "firewall": self._roster.firewall, "reason": REASON}
 
     def _found(self) -> None:
+        self._roster.check_new_secret()
         log.info("all listed hosts are empty: %s founds cluster %s", self._name, self._roster.name)
         self._remove_table()
         if (self._path / "join.json").exists():  # No member is left of the cluster that this host was joining.

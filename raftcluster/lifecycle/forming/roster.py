@@ -35,6 +35,8 @@ log = logging.getLogger("raftcluster.forming")
 
 SECRET_BYTES: Final = 32
 _DIFFERENT_BYTES: Final = 8
+_PLACEHOLDER: Final = re.compile(rb"\{\{.*\}\}|<%.*%>|\A\$\{.*\}\Z|\A\$\(.*\)\Z")
+"""The variables of Jinja, Helm, ERB and the shell."""
 _NEW_SECRET: Final = "make one with `openssl rand -hex 32`, and copy it to every host"
 _PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, with commas between them"
 
@@ -99,6 +101,14 @@ class Roster:
     def digest(self, *parts: Value) -> bytes:
         """Return the HMAC of these parts and the protocol's name."""
         return hmac.digest(self.secret, pack(["raftcluster-forming-v1", *parts]), "sha256")
+
+    def check_new_secret(self) -> None:
+        """Raise `Refusal` if the secret is too easy to guess for a new cluster.
+
+        A cluster that has such a secret already goes on with a warning, since release 0.2 has accepted it.
+        """
+        if flaw := _flaw(self.secret):
+            raise Refusal(f"the secret is too weak: {flaw}", subject="secret-file", remedy=_NEW_SECRET)
 
     @property
     def hello(self) -> dict[str, Value]:
@@ -186,6 +196,17 @@ def _secret(file: str) -> bytes:
     if len(secret) < SECRET_BYTES or len(set(secret)) < _DIFFERENT_BYTES:
         problem = f"it needs {SECRET_BYTES} random bytes or characters"
         raise Refusal(f"the secret in {file} is too weak: {problem}", subject="secret-file", remedy=_NEW_SECRET)
+    if flaw := _flaw(secret):
+        log.warning("the secret in %s is too weak: %s; %s", file, flaw, _NEW_SECRET)
     if is_public:
         log.warning("every user of this host can read the secret %s, which is worth a membership: chmod o-r", file)
     return secret
+
+
+def _flaw(secret: bytes) -> str:
+    """Return why a secret that is long enough is still easy to guess, or "" if no reason is known."""
+    if _PLACEHOLDER.search(secret) and secret.isascii():
+        return "it has a placeholder that a template or a shell has not replaced"
+    if any(secret[period:] == secret[:-period] for period in range(1, min(SECRET_BYTES, len(secret) // 2 + 1))):
+        return "it repeats a shorter text"
+    return ""
