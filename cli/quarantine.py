@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import sys
 from functools import partial
 from typing import Any
 
@@ -9,7 +11,7 @@ import click
 
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, Duration, Since, author, control, pages
-from raftcluster.errors import OutcomeUnknown
+from raftcluster.errors import OutcomeUnknown, Rejected
 
 
 @click.group(cls=Commands)
@@ -50,7 +52,9 @@ def show(id: str, headers: bool) -> None:
 def _show_message(found: dict[str, Any]) -> None:
     columns = ("number", "address", "state", "node", "author", "claims", "deliveries", "orcpt", "detail")
     output.facts({name: value for name, value in found.items() if name not in ("recipients", "headers")})
-    output.records(*columns)(found["recipients"])
+    states = {"delivered": "handed to Postfix"}
+    recipients = [{**each, "state": states.get(each["state"], each["state"])} for each in found["recipients"]]
+    output.records(*columns)(recipients)
     if "headers" in found:
         click.echo("\n".join(["", *(output.text(f"{name}: {value}") for name, value in found["headers"])]))
 
@@ -61,18 +65,48 @@ def _show_message(found: dict[str, Any]) -> None:
 @click.option(
     "--claim", type=Duration(), default="2m", show_default=True, help="Time until another try, if the node crashes."
 )
-def release(id: str, number: int, claim: float) -> None:
-    """Deliver the message ID to its recipient NUMBER.
+@click.option("--again", is_flag=True, help="Also if it was released to this recipient before, as after a bounce.")
+def release(id: str, number: int, claim: float, again: bool) -> None:
+    """Hand the message ID to Postfix, for its recipient NUMBER.
 
-    `show` lists the numbers. The message is delivered once, even if several operators release it at the same time.
+    `show` lists the numbers. The message is handed over once, even if several operators release it at the same time.
+    Whether it then arrives is in Postfix's log, under the queue id that is printed.
     """
+    from raftcluster.mail.quarantine.machine import AlreadyDelivered
+
+    options: dict[str, Any] = {"again": True} if again else {}  # A node of version 0.2 does not know the argument.
     try:
-        done = _readable(control().quarantine.release(id, number, author=author(), claim=claim))
+        done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, **options))
+    except AlreadyDelivered as error:
+        error.message = error.message.replace("has it: released", "had it handed to Postfix: released")
+        error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
+        raise
     except OutcomeUnknown as error:
         if error.subject not in (id.lower(), "smtp"):  # Those two have advice of their own.
             error.remedy = f"see `raftcluster quarantine show {id}` before you release it again"
         raise
-    output.result(done, f"delivered to {output.text(done['address'])}: {output.text(done['detail'])}")
+    output.result(done, f"handed to Postfix for {output.text(done['address'])}: {output.text(done['detail'])}")
+
+
+@quarantine.command()
+@click.argument("id")
+def export(id: str) -> None:
+    """Write the message ID, as it was held, to a pipe or a file.
+
+    For example: `raftcluster quarantine export ID | rspamc learn_ham`. Only root and the node's user may do this, and
+    `audit` records it first. With --json the message is in base64.
+    """
+    if sys.stdout.isatty() and not output.is_json():
+        raise Rejected(
+            "a message is not written to a terminal, which would obey control characters in it",
+            subject=id,
+            remedy="add `> message.eml` or `| less`",
+        )
+    message = control().quarantine.export(id, author=author())
+    if output.is_json():
+        output.as_json({"id": id, "base64": base64.b64encode(message).decode()})
+    else:
+        click.echo(message, nl=False)
 
 
 @quarantine.command()

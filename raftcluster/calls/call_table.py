@@ -115,11 +115,12 @@ class CallTable:
         api: Callable[Concatenate[Any, P], object],
         run: Run | None = None,
         *,
+        workers: bool = True,
         right: Right | None = None,
         to_result: Callable[[Sequence[Value]], Value] = list,
     ) -> tuple[Method[P], AsyncMethod[P]]:
         """Do as `call` does, for a result that may be larger than a frame. `to_result` assembles its items."""
-        self.add(Call(name, api=api, run=run, right=right, is_stream=True))
+        self.add(Call(name, api=api, run=run, workers=workers, right=right, is_stream=True))
         by_name = _binder(api)
 
         @wraps(api)

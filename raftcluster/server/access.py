@@ -6,7 +6,8 @@ use up the owner's connections. Each `Call` names the right that it needs:
     read      the state of the cluster, without mail addresses and values of the configuration
     change    the other reads, and ordinary changes
     no right  all that would lead to the owner's rights: the keys below `local/`, which name files of the host;
-              invitations, certificates and backups; the removal of members and of the cluster
+              invitations, certificates and backups; the removal of members and of the cluster; and the bodies of
+              held mail
 """
 
 from __future__ import annotations

@@ -238,7 +238,7 @@ def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: L
     shown = value(run("quarantine", "show", ident, "--json"))
     assert shown["digest"] == digest.hex() and shown["recipients"][1]["address"] == "latin\\xe9@example.test"
     assert re.search("^intact +yes$", run("quarantine", "show", ident).stdout, re.MULTILINE)
-    assert run("quarantine", "release", ident, "1").stdout == "delivered to box@example.test: 250 taken\n"
+    assert run("quarantine", "release", ident, "1").stdout == "handed to Postfix for box@example.test: 250 taken\n"
     assert value(run("quarantine", "release", ident, "2", "--json"))["state"] == "delivered"
     again = run("quarantine", "release", ident, "1", "--json")
     assert again.exit_code == 4 and json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"

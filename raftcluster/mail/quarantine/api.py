@@ -27,6 +27,7 @@ from raftcluster.internal.request_ids import exempt_from_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
+from raftcluster.mail.quarantine.features import UPKEEP
 from raftcluster.mail.quarantine.headers import read_headers
 from raftcluster.mail.quarantine.machine import (
     ID_BYTES,
@@ -422,6 +423,37 @@ class Quarantine:
 
     aheaders = twin(headers)
 
+    def export(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bytes:
+        """Return a message as it was captured, once the audit trail has recorded who reads it.
+
+        The first use enables the feature `raftcluster.quarantine-upkeep`.
+
+        Args:
+            id: The id of the message.
+            author: Who reads the message, for the audit trail.
+            deadline: The longest wait for the audit trail, in seconds.
+
+        Raises:
+            UnknownMessage: The quarantine holds no such message.
+            DeliveryFailed: The message cannot be read.
+            Tampered: The record or the message differs from what was captured.
+            Rejected: No `open_message` is attached, or a member's version lacks the feature.
+            Unavailable: The cluster cannot record the act, so the message is not given.
+        """
+        if self._open is None:
+            raise self._not_attached()
+        ident = _ident(id)
+        message = self._host.query(
+            NAME, lambda tables, now: read_message(tables, now, ident), consistency="linearizable", deadline=deadline
+        )
+        self._check_seal(message)
+        body = _read_body(self._open, message.content)
+        self._enable_feature(UPKEEP)
+        self._propose(["export", ident, author, self._host.name], deadline=deadline)
+        return body
+
+    aexport = twin(export)
+
     def usage(self, *, consistency: Consistency = "local") -> dict[str, int]:
         """Return how full the quarantine is.
 
@@ -444,6 +476,7 @@ class Quarantine:
         number: int,
         *,
         author: str = "",
+        again: bool = False,
         claim: float = limits.QUARANTINE_CLAIM_SECONDS,
         deadline: float = core_limits.CALL_SECONDS,
     ) -> RecipientState:
@@ -457,6 +490,8 @@ class Quarantine:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.
             author: Who releases the message, for the audit trail.
+            again: Also deliver to a recipient that counts as having the message, as after a bounce. The first such
+                delivery enables the feature `raftcluster.quarantine-upkeep`.
             claim: The seconds for which other nodes are kept from trying, should this one crash. No delivery is
                 completed after that.
             deadline: The longest wait for the claim, in seconds.
@@ -471,32 +506,40 @@ class Quarantine:
             NoSuchRecipient: The message has no recipient of this number.
             Tampered: The record or the message differs from what was captured.
             Claimed: Another caller is delivering the message to this recipient.
-            AlreadyDelivered: The recipient has the message already.
+            AlreadyDelivered: The server has accepted the message for this recipient already. With `again`, another
+                release has delivered it during this call.
             DeliveryFailed: The message could not be read or sent. It may be released again.
             Unavailable: The cluster or the message's store did not answer in time.
         """
         with exempt_from_once():
-            return self._release(id, number, author, claim, deadline)
+            return self._release(id, number, author, again, claim, deadline)
 
-    def _release(self, id: str, number: int, author: str, claim: float, deadline: float) -> RecipientState:
+    def _release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
         if self._open is None or self._deliver is None:
             raise self._not_attached()
         ident = _ident(id)
 
-        def read(tables: ReadTables, now: int) -> HeldMessage:
+        def read(tables: ReadTables, now: int) -> tuple[HeldMessage, Release]:
             message = read_message(tables, now, ident)
-            check_claimable(message, read_release(tables, message, number), now)
-            return message
+            last = read_release(tables, message, number)
+            if not (again and last.state == "delivered"):
+                check_claimable(message, last, now)
+            return message, last
 
-        message = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
+        message, last = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
         self._check_seal(message)
+        arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
+        command = ["claim", *arguments]
+        if last.state == "delivered":
+            self._enable_feature(UPKEEP)
+            command = ["claim-again", *arguments, last.token]
         begin = _boot_seconds()
         recipient, body = message.envelope.recipients[number - 1], _read_body(self._open, message.content)
         if (seconds := _boot_seconds() - begin) > QUARANTINE_READ_SECONDS:
             text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
             raise Unavailable(text, subject=id, remedy="see to its store, and release it again")
         end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # before another node can claim it: see DESIGN.md
-        token = self._claim([ident, number, self._host.id, self._host.name, author, milliseconds(claim)], deadline)
+        token = self._claim(command, deadline)
         try:
             said = self._deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
         except DeliveryFailed as error:
@@ -545,9 +588,9 @@ class Quarantine:
                 remedy="attach the key of the node that captured it, else do not trust this node's tables",
             )
 
-    def _claim(self, claim: Sequence[Value], deadline: float) -> int:
+    def _claim(self, command: Sequence[Value], deadline: float) -> int:
         try:
-            return int(self._propose(["claim", *claim], deadline=deadline)[0])
+            return int(self._propose(command, deadline=deadline)[0])
         except OutcomeUnknown as error:
             raise OutcomeUnknown(
                 f"nothing was delivered, but it may be claimed: {error.message}",
@@ -569,7 +612,7 @@ class Quarantine:
                     continue
                 if outcome[3]:
                     raise OutcomeUnknown(
-                        f"it was delivered, but the cluster does not know it: {error.message}",
+                        f"the mail server has accepted it, but the cluster does not know it: {error.message}",
                         subject=outcome[0].hex(),
                         remedy="do not release it again: that would deliver it again",
                     ) from error

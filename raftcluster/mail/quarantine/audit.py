@@ -26,25 +26,42 @@ EVENT_KINDS: Final = (
         "5acf7765-76a0-4df7-8c71-bfa6cf330424",
         "quarantine-delivered",
         "notice",
-        "held message {message_id} was delivered to recipient {number}, {recipient}, "
+        "held message {message_id} was handed to Postfix for recipient {number}, {recipient}, "
         "released by {author} at {origin}, {changed}: {detail}",
-        "A held message was delivered to a recipient. `deliveries` counts how often.",
+        "A held message was handed to Postfix for a recipient. `deliveries` counts how often. "
+        "Whether it has arrived is in Postfix's log.",
         ("deliveries",),
     ),
     EventKind(
         "951e2c70-c25a-4c38-b2bb-f4d2eb6ab608",
         "quarantine-failed",
         "warning",
-        "held message {message_id} was not delivered to recipient {number}, {recipient}, "
+        "held message {message_id} was not handed to Postfix for recipient {number}, {recipient}, "
         "released by {author} at {origin}, {changed}: {detail}",
         "A release has failed. It can be repeated.",
+    ),
+    EventKind(
+        "7c0f4be2-55d3-4a6e-9b17-e2a8c6d1f094",
+        "quarantine-reopened",
+        "notice",
+        "held message {message_id} is released again to recipient {number}, {recipient}, "
+        "by {author} at {origin}, {changed}",
+        "A held message is released to a recipient for whom it was handed to Postfix before. "
+        "The events of a release follow.",
+    ),
+    EventKind(
+        "b94d27a1-0e6c-4f38-8a5b-3d71f9c2e860",
+        "quarantine-exported",
+        "notice",
+        "held message {message_id} was exported with its body by {author} at {origin}, {changed}",
+        "An administrator was given a held message itself.",
     ),
     EventKind(
         "333219ca-3a0e-4dfb-9f65-632974c20afd",
         "quarantine-discarded",
         "notice",
         "held message {message_id} was discarded by {author} at {origin}, {changed}; "
-        "delivered to {delivered} recipients before",
+        "handed to Postfix for {delivered} recipients before",
         "A held message was discarded.",
     ),
     EventKind(
@@ -59,12 +76,14 @@ _EVENTS: Final = {
     "claimed": "quarantine-claimed",
     "delivered": "quarantine-delivered",
     "failed": "quarantine-failed",
+    "reopened": "quarantine-reopened",
+    "exported": "quarantine-exported",
     "discarded": "quarantine-discarded",
 }
 
 
 class QuarantineTrail(AuditTrail):
-    """The acts on held messages: a release has begun, succeeded or failed, or a message was discarded."""
+    """The acts on held messages: a release has begun, succeeded or failed, or a message was exported or discarded."""
 
     name = "quarantine"
     machine = NAME
@@ -94,13 +113,15 @@ def _fields(act: QuarantineAct) -> dict[str, Field]:
     author = {"author": act.author, "origin": act.node, "changed": utc_time(act.time)}
     if act.what == "discarded":
         return {"message_id": act.message.hex(), "delivered": act.deliveries, **author}
+    if act.what == "exported":
+        return {"message_id": act.message.hex(), **author}
     fields: dict[str, Field] = {
         "message_id": act.message.hex(),
         "number": act.recipient,
         "recipient": _address(act),
         **author,
     }
-    if act.what != "claimed":
+    if act.what in ("delivered", "failed"):
         fields["detail"] = act.detail
     if act.what == "delivered":
         fields["deliveries"] = act.deliveries

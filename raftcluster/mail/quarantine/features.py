@@ -12,6 +12,8 @@ UPKEEP: Final = "raftcluster.quarantine-upkeep"
 FEATURES: Final = FeatureTable(
     {
         UPKEEP: [
+            "quarantine command claim-again",
+            "quarantine command export",
             "quarantine rule upkeep",
         ],
     }

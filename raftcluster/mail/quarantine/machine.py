@@ -11,8 +11,13 @@ Tables
 Commands
     ["capture", id, envelope, digest, size, reference, reason, lifetime ms, node, seal] -> [captured, expires]
     ["claim", id, number, node id, node name, author, ms]                               -> [token, until]
+    ["claim-again", the arguments of "claim", the token of the last claim]              -> [token, until]
+    ["export", id, author, node name]                                                   -> None: it only records the act
     ["finish", id, number, token, whether it was delivered, detail, author, node name]  -> whether this is the outcome
     ["discard", id, author, node name]                                                  -> whether it was there
+
+`claim-again` also takes a recipient from delivered to claimed, if no other claim came since the one that it names. The
+recipient then counts as not having the message until this claim has delivered it.
 
 States of a release: held -> claimed -> delivered | failed; failed -> claimed; claimed -> claimed again once `until` has
 passed. At any moment at most one claim on a recipient is valid, and a token is greater than all earlier ones. Only the
@@ -78,6 +83,8 @@ SEAL_BYTES: Final = 32
 _CONTEXT: Final = "raftcluster quarantine 1"
 
 ACT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
+RELEASE_ACT_KINDS: Final = ("reopened", "exported")
+"""The acts of the commands `claim-again` and `export`."""
 _Origin = tuple[str, str, int, str]
 """Of an act: author, node, time, and the SMTP server's answer."""
 
@@ -236,7 +243,7 @@ class QuarantineAct(NamedTuple):
 
     number: int
     what: str
-    """One of `ACT_KINDS`."""
+    """One of `ACT_KINDS` or `RELEASE_ACT_KINDS`."""
     message: bytes
     """The message's id."""
     recipient: int
@@ -276,6 +283,18 @@ class QuarantineMachine(GatedMachine):
                 check_claim(milliseconds)
                 claim = Release(number, "claimed", 0, node_id, node, author, time, time + milliseconds)
                 return _claim(tables, read_message(tables, time, ident), claim)
+            case ["claim-again", ident, number, node_id, node, author, milliseconds, int(last_token)]:
+                check_text("node", node_id, core_limits.NAME_BYTES)
+                _check_origin(node=node, author=author)
+                check_claim(milliseconds)
+                claim = Release(number, "claimed", 0, node_id, node, author, time, time + milliseconds)
+                _reopen(tables, read_message(tables, time, ident), claim, last_token)
+                return _claim(tables, read_message(tables, time, ident), claim)
+            case ["export", ident, author, node]:
+                _check_origin(author=author, node=node)
+                read_message(tables, time, ident)
+                trail.record(tables, ("exported", ident, 0, b"", author, node, time, 0, ""))
+                return None
             case ["finish", ident, number, token, bool(delivered), detail, author, node]:
                 check_text("detail", detail, limits.QUARANTINE_REASON_BYTES)
                 _check_origin(author=author, node=node)
@@ -316,7 +335,7 @@ class QuarantineMachine(GatedMachine):
         elif table == ACTS:
             act = QuarantineAct(*trail.decode(key, value))
             check_row(act, int, str, bytes, int, bytes, str, str, int, int, str)
-            if act.what not in ACT_KINDS:
+            if act.what not in ACT_KINDS + RELEASE_ACT_KINDS:
                 raise ValueError("the act is of no known kind")
         else:
             check_counter(key, value, _TOKEN, _COUNT, _BYTES, trail.NEWEST)
@@ -466,6 +485,15 @@ def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
         tables.put(EXPIRIES, NUMBER.pack(until) + ident, b"")
         _put_state(tables, message._replace(expires=until))
     return [token, until]
+
+
+def _reopen(tables: Tables, message: HeldMessage, claim: Release, last_token: int) -> None:
+    """Let `claim` take a recipient that has the message, unless somebody has claimed it after `last_token`."""
+    release = read_release(tables, message, claim.number)
+    if release.state == "delivered" and release.token == last_token:
+        origin = (claim.author, claim.node, claim.since, "")
+        _put(tables, message, release._replace(state="failed"), "reopened", origin)
+        _put_state(tables, message._replace(delivered=message.delivered - 1))
 
 
 def _finish(

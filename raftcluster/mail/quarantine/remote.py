@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
+from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import KINDS
 
 CALLS: Final = CallTable(KINDS)
+_BLOCK_BYTES: Final = 64 * KIB
+"""An exported message travels in blocks of this size, since it may be larger than a frame."""
 
 
 def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
@@ -23,6 +27,11 @@ def _to_capture(quarantine: Any, arguments: dict[str, Any]) -> dict[str, Value]:
     return {**arguments, "envelope": arguments["envelope"].values(), **chosen}
 
 
+def _exported(extension: Any, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:
+    message = extension.quarantine.export(id, author=author, deadline=deadline)
+    return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
+
+
 class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node encrypts, and keeps the key."""
 
@@ -31,6 +40,7 @@ class RemoteQuarantine(ApiPart):
     is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
     show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
     headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
+    export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
     release, arelease = CALLS.call("quarantine.release", Quarantine.release, repeatable=False, right="change")
     discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")

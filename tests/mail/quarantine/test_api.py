@@ -169,7 +169,7 @@ def test_recipients_are_given_by_number_only() -> None:
     """No parameter can carry an address or a header."""
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
-        assert list(parameters) == ["self", "id", "number", "author", "claim", "deadline"]
+        assert list(parameters) == ["self", "id", "number", "author", "again", "claim", "deadline"]
 
 
 def test_a_failed_release_can_be_repeated(product: Product) -> None:
@@ -366,7 +366,7 @@ def test_an_outcome_that_is_never_committed_raises_outcome_unknown(host: LocalHo
         return "250 taken"
 
     product.on_delivery = no_quorum
-    with pytest.raises(OutcomeUnknown, match="it was delivered, but the cluster does not know it"):
+    with pytest.raises(OutcomeUnknown, match="the mail server has accepted it, but the cluster does not know it"):
         product.quarantine.release(ident, 1)
     host.failure = None
     assert product.quarantine.show(ident).recipients[0].state == "claimed"

@@ -380,3 +380,19 @@ class Model(RuleBasedStateMachine):
 @pytest.mark.hypothesis
 def test_against_a_plain_model_on_two_nodes() -> None:
     run_state_machine_as_test(Model, settings=settings(settings.default, stateful_step_count=40))
+
+
+def test_of_two_who_release_again_after_the_same_delivery_only_one_delivers(cluster: Cluster) -> None:
+    ident = cluster.capture(1)
+    first = cluster.claim(ident)
+    cluster.finish(ident, first)
+    again = ["claim-again", ident, 1, "n1", "n1.test", "admin", 10_000, first]
+    second, _ = cluster.propose("quarantine", again)
+    with pytest.raises(Rejected, match="is claimed"):
+        cluster.propose("quarantine", again)
+    assert cluster.finish(ident, second)
+    with pytest.raises(Rejected, match="has it"):
+        cluster.propose("quarantine", again)
+    message = read_message(cluster.rows, cluster.now, ident)
+    assert message.delivered == 1
+    assert read_release(cluster.rows, message, 1).deliveries == 2

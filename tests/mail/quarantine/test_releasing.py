@@ -1,0 +1,90 @@
+"""Releasing a message again, and giving an administrator the message itself, at a real node."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import pty
+import subprocess
+import sys
+
+import pytest
+
+from raftcluster.assembly.client import Client
+from raftcluster.errors import Rejected, Unavailable
+from raftcluster.internal import limits
+from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
+from raftcluster.mail.quarantine.remote import CALLS
+from tests.mail.quarantine.test_holding import MESSAGE, Host, failing, host
+from tests.support.commands import run
+
+__all__ = ["host"]
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def acts(host: Host) -> list[str]:
+    """Return the audited acts on held messages, the oldest first."""
+    return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
+
+
+def test_a_message_is_released_again_only_on_request_and_that_is_audited(host: Host) -> None:
+    ident = host.hold()
+    first = run(host.path, "quarantine", "release", ident, "1", "--again")
+    assert first.stdout == "handed to Postfix for ann@example.org: 250 2.0.0 taken\n"
+    assert "handed to Postfix" in run(host.path, "quarantine", "show", ident).stdout
+    refused = run(host.path, "quarantine", "release", ident, "1")
+    assert refused.returncode == 4
+    assert "handed to Postfix" in refused.stderr
+    assert "--again" in refused.stderr
+    assert len(host.server.taken) == 1
+
+    second = json.loads(run(host.path, "quarantine", "release", ident, "1", "--again", "--json").stdout)
+    assert (second["state"], second["deliveries"]) == ("delivered", 2)
+    assert len(host.server.taken) == 2
+    assert host.node.quarantine.list().messages[0].delivered == 1
+    assert acts(host) == ["claimed", "delivered", "reopened", "claimed", "delivered"]
+
+    host.server.answers["RCPT"] = "450 later"
+    with pytest.raises(DeliveryFailed):
+        host.node.quarantine.release(ident, 1, again=True)
+    assert host.node.quarantine.list().messages[0].delivered == 0
+    del host.server.answers["RCPT"]
+    assert host.node.quarantine.release(ident, 1).deliveries == 3
+    assert run(host.path, "verify").returncode == 0
+
+
+def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_audited(host: Host) -> None:
+    message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
+    ident = host.hold(message)
+    command = [sys.executable, "-m", "raftcluster", "--data-dir", str(host.path), "quarantine", "export", ident]
+    assert subprocess.run(command, check=True, capture_output=True).stdout == message
+    assert acts(host) == ["exported"]
+    as_json = json.loads(run(host.path, "quarantine", "export", ident, "--json").stdout)
+    assert base64.b64decode(as_json["base64"]) == message
+
+    terminal, its_end = pty.openpty()
+    at_a_terminal = subprocess.run(command, check=False, stdout=its_end, stderr=subprocess.PIPE, text=True, timeout=60)
+    os.close(its_end)
+    os.close(terminal)
+    assert "not written to a terminal" in at_a_terminal.stderr
+    assert acts(host) == ["exported", "exported"]
+
+
+def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    ident = host.hold()
+    with Client(host.path / "control.sock") as client:
+        with pytest.raises(UnknownMessage):
+            client.quarantine.export("00" * 16)
+        with pytest.raises(Rejected, match="no message's id"):
+            client.quarantine.export("7")
+        monkeypatch.setattr(host.node.quarantine, "_propose", failing(Unavailable("no quorum")))
+        with pytest.raises(Unavailable):
+            client.quarantine.export(ident)
+    assert acts(host) == []
+
+
+def test_neither_a_worker_nor_a_group_may_export() -> None:
+    (call,) = (each for each in CALLS if each.name == "quarantine.export")
+    assert not call.workers
+    assert not call.is_open_to("change")
