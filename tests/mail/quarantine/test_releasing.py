@@ -8,6 +8,7 @@ import os
 import pty
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -57,7 +58,7 @@ def test_a_message_is_released_again_only_on_request_and_that_is_audited(host: H
 def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_audited(host: Host) -> None:
     message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
     ident = host.hold(message)
-    command = [sys.executable, "-m", "raftcluster", "--data-dir", str(host.path), "quarantine", "export", ident]
+    command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
     assert subprocess.run(command, check=True, capture_output=True).stdout == message
     assert acts(host) == ["exported"]
     as_json = json.loads(run(host.path, "quarantine", "export", ident, "--json").stdout)
@@ -73,14 +74,14 @@ def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_au
 
 def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = host.hold()
-    with Client(host.path / "control.sock") as client:
-        with pytest.raises(UnknownMessage):
-            client.quarantine.export("00" * 16)
-        with pytest.raises(Rejected, match="no message's id"):
-            client.quarantine.export("7")
-        monkeypatch.setattr(host.node.quarantine, "_propose", failing(Unavailable("no quorum")))
-        with pytest.raises(Unavailable):
-            client.quarantine.export(ident)
+    client = Client(host.path / "control.sock")
+    with pytest.raises(UnknownMessage):
+        client.quarantine.export("00" * 16)
+    with pytest.raises(Rejected, match="no message's id"):
+        client.quarantine.export("7")
+    monkeypatch.setattr(host.node.quarantine, "_propose", failing(Unavailable("no quorum")))
+    with pytest.raises(Unavailable):
+        client.quarantine.export(ident)
     assert acts(host) == []
 
 
