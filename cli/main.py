@@ -23,6 +23,7 @@ from raftcluster.cli.installation import artefact, push, setup
 from raftcluster.cli.lease import lease
 from raftcluster.cli.members import invite, members, tokens
 from raftcluster.cli.notifications import notifications
+from raftcluster.cli.postfix import postfix
 from raftcluster.cli.quarantine import quarantine
 from raftcluster.cli.records import audit, events, logs
 from raftcluster.cli.serve import serve
@@ -117,7 +118,7 @@ def completion(shell: str) -> None:
 
 _SECTIONS = {
     "Cluster": (init, serve, status, health, web, invite, join, rejoin, members, tokens, transfer, certs, verify),
-    "Mail": (greylist, files, config, logs, quarantine),
+    "Mail": (greylist, files, config, logs, quarantine, postfix),
     "Records and jobs": (events, audit, notifications, lease),
     "Installation over SSH": (setup, push, preflight, discover, add, artefact),
     "Backup and end": (backup, restore, recover, destroy),

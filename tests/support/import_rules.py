@@ -72,6 +72,7 @@ MAIL_FEATURES = {
     "quarantine": "greylist maillog",
     "files": "",
     "desk": "greylist quarantine",
+    "postfix": "files policy quarantine",
 }
 """The folders of `mail`, each with those others that it may import."""
 CLI_IMPORTS = (

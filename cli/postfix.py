@@ -1,0 +1,81 @@
+"""`raftcluster postfix`: what this site's Postfix needs, and what in it defeats a feature."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from pathlib import Path
+from typing import Any
+
+import click
+
+import raftcluster
+from raftcluster.cli import output
+from raftcluster.cli.common import Commands, control, options, progress
+from raftcluster.errors import NotRunning
+
+_FEATURES = ("policy", "quarantine", "files")
+
+site_options = options(
+    click.option(
+        "-c",
+        "--config-dir",
+        type=click.Path(path_type=Path, exists=True, file_okay=False),
+        help="The directory of main.cf and master.cf.",
+        show_default="Postfix's own",
+    ),
+    click.option("--policy", metavar="ADDRESS", help="The policy server's HOST:PORT or unix:PATH, or none."),
+    click.option("--quarantine", metavar="HOST:PORT", help="Where the node takes marked mail, or none."),
+    click.option("--release", metavar="HOST:PORT", help="Where the node hands released mail to Postfix."),
+    click.option("--files", metavar="DIR", help="The folder of the shared tables, or none."),
+    click.option(
+        "--marked-by",
+        type=click.Choice(["milter", "content-filter", "client"], case_sensitive=False),
+        help="Who adds the header X-Spam or X-Spam-Flag.",
+        show_default="derived from the site",
+    ),
+)
+
+
+@click.group(cls=Commands)
+def postfix() -> None:
+    """Fit this host's Postfix to the node.
+
+    The commands read Postfix's configuration and never change it. They take the features and their addresses from the
+    running node. An option replaces the node's value; without a node, only the features that options name count.
+    """
+
+
+@postfix.command()
+@site_options
+def lines(config_dir: Path | None, **given: Any) -> None:
+    """Print the postconf commands that this site needs.
+
+    They keep what the site has, and there are none if it lacks nothing. Read them, and then run them as root:
+
+    \b
+      raftcluster postfix lines | sh -e && postfix reload
+    """
+    found = raftcluster.postfix_lines(_use(given), config_dir)
+    output.result({"lines": found}, _show_lines)
+
+
+def _show_lines(result: dict[str, list[str]]) -> None:
+    for line in result["lines"]:
+        click.echo(os.fsencode(line))  # A value of the site keeps its bytes, in whatever encoding they are.
+    progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix lacks nothing.")
+
+
+def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:
+    """Return what the running node offers, with the values of the options in the place of its own."""
+    changes = {name: None if value == "none" and name in _FEATURES else value for name, value in given.items() if value}
+    if changes.get("files"):
+        changes["files"] = os.path.abspath(changes["files"])
+    try:
+        use = raftcluster.PostfixUse.from_status(control().status())
+    except NotRunning as error:
+        if not any(changes.get(name) for name in _FEATURES):
+            error.remedy = "start the node, or name the features with --policy, --quarantine or --files"
+            raise
+        use = raftcluster.PostfixUse()
+    return dataclasses.replace(use, **changes)

@@ -1,0 +1,126 @@
+"""The services through which mail enters a site, comes back from a content filter, and is released."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from raftcluster.mail.postconf import Configuration, MasterService, split_list
+from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
+
+MAPPINGS: Final = (
+    "virtual_alias_maps",
+    "canonical_maps",
+    "recipient_canonical_maps",
+    "sender_canonical_maps",
+    "masquerade_domains",
+    "always_bcc",
+    "sender_bcc_maps",
+    "recipient_bcc_maps",
+)
+"""The parameters that `no_address_mappings` turns off."""
+
+_SUBMISSION_PORTS: Final = (465, 587)
+_SPAM_MILTER: Final = re.compile(r"spam|amavis|:11332\b", re.IGNORECASE)
+_OTHER_MILTER: Final = re.compile(r"dkim|dmarc|openarc|srs|:(8891|8892|8893|12301|54321)\b", re.IGNORECASE)
+"""These milters sign, verify or rewrite, and mark no spam. The numbers are the ports that their guides use."""
+
+
+def entrances(configuration: Configuration) -> list[MasterService]:
+    """Return the SMTP servers that take mail from other sites.
+
+    These are the ones at port 25 or behind postscreen. A site with neither, as in a container, has them at other ports.
+    """
+    servers = [each for each in configuration.services.values() if each.command == "smtpd"]
+    public = [each for each in servers if each.type == "inet" and not to_endpoint(each.name).is_loopback]
+    usual = [each for each in servers if each.type == "pass"]
+    usual += [each for each in public if to_endpoint(each.name).port == 25]
+    return (
+        usual
+        or [each for each in public if not _is_for_submission(each) and not _takes_mail_back(each)]
+        or [each for each in servers if to_endpoint(each.name).port == 25]
+    )
+
+
+def listener(configuration: Configuration, address: Endpoint) -> MasterService | None:
+    """Return the service that gets the connections to `address`, or None."""
+    services = (each for each in configuration.services.values() if each.type == "inet")
+    return next((each for each in services if to_endpoint(each.name).accepts(address)), None)
+
+
+def content_filter(configuration: Configuration, service: MasterService) -> str:
+    """Return the filter to which `service` passes mail, before or after the queue. It is empty if there is none."""
+    return configuration.value("smtpd_proxy_filter", service) or configuration.value("content_filter", service)
+
+
+def returns(configuration: Configuration, entrance: MasterService, release: Endpoint) -> list[MasterService]:
+    """Return the services at which the content filter of `entrance` may hand mail back."""
+    target = content_filter(configuration, entrance)
+    if not target:
+        return []
+    others = (*entrances(configuration), listener(configuration, release))
+    ports = [
+        each
+        for each in configuration.services.values()
+        if each.command == "smtpd" and each not in others and not _is_for_submission(each)
+        if _takes_mail_back(each) or to_endpoint(each.name).is_loopback
+        if not content_filter(configuration, each)
+    ]
+    transport = configuration.services.get(f"{target.partition(':')[0]}/unix")
+    if transport is not None and transport.command == "pipe" and ("sendmail" in transport.arguments or not ports):
+        return [each for each in configuration.services.values() if each.command == "pickup"]
+    return ports
+
+
+def cleanup(configuration: Configuration, service: MasterService) -> MasterService | None:
+    """Return the service that checks the headers and maps the addresses of the mail that `service` takes."""
+    return configuration.services.get(f"{configuration.value('cleanup_service_name', service)}/unix")
+
+
+def has_option(configuration: Configuration, service: MasterService, option: str) -> bool:
+    """Return True if the service's `receive_override_options` have `option`."""
+    return option in split_list(configuration.value("receive_override_options", service).lower())
+
+
+def mappings(configuration: Configuration, service: MasterService) -> set[str]:
+    """Return those of `MAPPINGS` that are applied to the mail that `service` takes."""
+    if not is_mapping(configuration, service):
+        return set()
+    return {name for name in MAPPINGS if configuration.value(name, cleanup(configuration, service))}
+
+
+def is_mapping(configuration: Configuration, service: MasterService) -> bool:
+    """Return True if addresses are mapped in the mail that `service` takes, as soon as the site has any map."""
+    is_proxy = service.command == "smtpd" and configuration.value("smtpd_proxy_filter", service)
+    return not is_proxy and not has_option(configuration, service, "no_address_mappings")
+
+
+def marking_milters(configuration: Configuration, service: MasterService) -> list[str]:
+    """Return the milters of `service`, except those that are known not to mark spam."""
+    if has_option(configuration, service, "no_milters"):
+        return []
+    milters = split_list(configuration.value("smtpd_milters", service))
+    return [each for each in milters if not _OTHER_MILTER.search(each)]
+
+
+def has_spam_milter(configuration: Configuration, service: MasterService) -> bool:
+    """Return True if a milter of `service` is known as a spam filter, by its name or port."""
+    return any(_SPAM_MILTER.search(each) for each in marking_milters(configuration, service))
+
+
+def marker(configuration: Configuration, entrance: MasterService) -> Marker:
+    """Return who most likely marks the mail that comes in at `entrance`."""
+    if has_spam_milter(configuration, entrance):
+        return "milter"
+    if content_filter(configuration, entrance):
+        return "content-filter"
+    return "milter" if marking_milters(configuration, entrance) else "client"
+
+
+def _is_for_submission(service: MasterService) -> bool:
+    is_originating = service.overrides.get("milter_macro_daemon_name") == "ORIGINATING"
+    return is_originating or to_endpoint(service.name).port in _SUBMISSION_PORTS
+
+
+def _takes_mail_back(service: MasterService) -> bool:
+    return any(service.overrides.get(name) == "" for name in ("content_filter", "smtpd_proxy_filter"))

@@ -1,0 +1,96 @@
+"""What a node offers to Postfix, and at which addresses."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, Literal, NamedTuple
+
+from raftcluster.errors import Rejected
+
+Marker = Literal["milter", "content-filter", "client"]
+"""Who adds the header that marks a mail: a milter, a filter that hands mail back, or a gateway before this Postfix."""
+
+RELEASE: Final = "127.0.0.1:9780"
+_NAMED_PORTS: Final = {"smtp": 25, "lmtp": 24, "submission": 587, "submissions": 465, "smtps": 465}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PostfixUse:
+    """The features that a site uses. One whose address or folder is None is not in use.
+
+    Raises:
+        Rejected: An address is malformed.
+    """
+
+    policy: str | None = None
+    """The address of the policy server: `inet:HOST:PORT`, `HOST:PORT` or `unix:PATH`."""
+    restriction: str | None = None
+    """The restriction that asks the policy server, as the node prints it. By default mail passes while it is down."""
+    quarantine: str | None = None
+    """The `HOST:PORT` at which the node takes marked mail."""
+    release: str = RELEASE
+    """The `HOST:PORT` to which the node hands released mail."""
+    files: str | None = None
+    """The folder of the shared tables."""
+    marked_by: Marker | None = None
+    """Who marks mail for the quarantine. By default that is derived from the site's milters and content filter."""
+
+    def __post_init__(self) -> None:
+        policy = None if (self.policy or "").startswith("unix:") else self.policy
+        for name, address in (("policy", policy), ("quarantine", self.quarantine), ("release", self.release)):
+            endpoint = None if address is None else to_endpoint(address)
+            if endpoint is not None and not (endpoint.host and 0 < endpoint.port < 65_536):
+                raise Rejected(f"{address!r} is not HOST:PORT", subject=name, remedy="write it like 127.0.0.1:9779")
+
+    @classmethod
+    def from_status(cls, status: Mapping[str, Any]) -> PostfixUse:
+        """Return what the node with this status offers."""
+        quarantine = status.get("quarantine", {})
+        return cls(
+            policy=status.get("policy", {}).get("address"),
+            restriction=status.get("postfix_line"),
+            quarantine=quarantine.get("address"),
+            release=quarantine.get("release", RELEASE),
+            files=status.get("files", {}).get("folder"),
+        )
+
+
+class Endpoint(NamedTuple):
+    """A TCP address. An empty host means every address of this host, and the port 0 an unknown one."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"{self.bracketed_host}:{self.port}"
+
+    @property
+    def bracketed_host(self) -> str:
+        """The host, in brackets if it is an IPv6 address."""
+        return f"[{self.host}]" if ":" in self.host else self.host
+
+    @property
+    def is_wildcard(self) -> bool:
+        return self.host in ("", "0.0.0.0", "::")
+
+    @property
+    def is_loopback(self) -> bool:
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host == "localhost"
+
+    def accepts(self, target: Endpoint) -> bool:
+        """Return True if a server that listens here gets the connections to `target`."""
+        hosts = {self.host, target.host}
+        is_same_host = len(hosts) == 1 or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"})
+        return self.port == target.port and (self.is_wildcard or is_same_host)
+
+
+def to_endpoint(address: str) -> Endpoint:
+    """Read `HOST:PORT`, `[HOST]:PORT` or `PORT`, with or without `inet:` before it."""
+    host, _, port = address.removeprefix("inet:").rpartition(":")
+    number = int(port) if port.isascii() and port.isdigit() else _NAMED_PORTS.get(port, 0)
+    return Endpoint(host.strip("[]").lower().removeprefix("ipv6:"), number)
