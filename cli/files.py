@@ -17,6 +17,8 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
 from raftcluster.mail.files import limits as files_limits
 
+_SHOWN_DOUBTS = 10
+"""A change warns about this many doubtful lines at most."""
 _MEANINGS = {
     "late": "it has not answered in time; see `raftcluster files list`",
     "down": "it catches up when it is back",
@@ -26,7 +28,9 @@ _MEANINGS = {
 }
 
 node_option = click.option("--node", metavar="NAME", type=plain_name, help="The version that only the host NAME has.")
-force_option = click.option("--force", is_flag=True, help="Accept a file that is empty or has lost half its lines.")
+force_option = click.option(
+    "--force", is_flag=True, help="Accept a file that is empty, has lost half its lines or keys, or has doubtful lines."
+)
 wait_option = click.option(
     "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."
 )
@@ -54,7 +58,7 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
     The same content again changes nothing. The exit code is 1 if a host with a folder runs and has not written it,
     or none has one.
     """
-    _report(_results(name, _put(name, _read(name, file), how), how))
+    _report(_results(name, _put(name, _read(name, file, force=how["force"]), how), how))
 
 
 @files.command()
@@ -71,7 +75,7 @@ def edit(name: str, **how: Any) -> None:
     try:
         click.edit(filename=path)
         with Path(path).open("rb") as file:
-            text = _read(name, file)
+            text = _read(name, file, force=how["force"])
         if is_new and text == found["text"]:
             how["node"] = None  # An editor that is left without a change must not part the host from the others.
             is_new = False
@@ -120,18 +124,16 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
     """Show the last change of NAME. With FILE, show what `put` would change."""
     if file is not None and since is not None:
         raise click.UsageError("give either FILE or --since")
-    now = control().files.read(name, node=node)
     if file is not None:
-        old, new, titles = now["text"], _read(name, file), (name, str(getattr(file, "name", "-")))
+        old = _stored_text(name, node)
+        new = _read(name, file, force=True)
+        titles = (name, str(getattr(file, "name", "-")))
     else:
+        now = control().files.read(name, node=node)
         revision = now["revision"] - 1 if since is None else to_revision(since)
-        try:
-            old = control().files.read(name, node=node, revision=revision)["text"]
-        except Rejected as error:
-            if error.code != "no-file":
-                raise
-            old = ""
-        new, titles = now["text"], (f"{name} at revision {revision}", name)
+        old = _stored_text(name, node, revision)
+        new = now["text"]
+        titles = (f"{name} at revision {revision}", name)
     lines = list(difflib.unified_diff(old.split("\n")[:-1], new.split("\n")[:-1], *titles, lineterm=""))
     output.result({"diff": lines}, lambda _: click.echo("".join(f"{line}\n" for line in lines), nl=False))
 
@@ -167,16 +169,31 @@ def rollback(moment: float, name: str, reason: str, wait: float) -> None:
     _report(changes, "rolled back")
 
 
-def _read(name: str, file: BinaryIO) -> str:
-    return control().files.clean(
-        name, read_limited(file, files_limits.FILE_BYTES, "split it: Postfix takes a list of tables")
-    )
+def _read(name: str, file: BinaryIO, *, force: bool) -> str:
+    content = read_limited(file, files_limits.FILE_BYTES, "split it: Postfix takes a list of tables")
+    return control().files.prepare(name, content, force=force)
+
+
+def _stored_text(name: str, node: str | None, revision: int | None = None) -> str:
+    """Return the text of a file, which is empty if there is no such file."""
+    try:
+        return str(control().files.read(name, node=node, revision=revision)["text"])
+    except Rejected as error:
+        if error.code != "no-file":
+            raise
+        return ""
 
 
 def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, Any]:
     remote = control(timeout=2 * files_limits.POSTMAP_SECONDS).files
     given = {key: how[key] for key in ("node", "force", "reason")}
-    return dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
+    change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
+    doubts = remote.describe_doubts(name, text)
+    for doubt in doubts[:_SHOWN_DOUBTS]:
+        click.echo(f"warning: {doubt}", err=True)
+    if len(doubts) > _SHOWN_DOUBTS:
+        click.echo(f"warning: {len(doubts) - _SHOWN_DOUBTS} more lines are doubtful", err=True)
+    return change
 
 
 def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str, Any]:

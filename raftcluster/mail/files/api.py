@@ -23,7 +23,8 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.files import limits, postfix
-from raftcluster.mail.files.content import PREFIX, count_lines, pack, to_key, unpack
+from raftcluster.mail.files.content import PREFIX, inflate, pack, to_key, unpack
+from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.writer import Writer
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
@@ -105,14 +106,15 @@ class SharedFiles:
     ) -> FileChange:
         """Store the text of a file, unless the file has that text already.
 
-        If this host has Postfix, its `postmap` checks the text first. The hosts write the file afterwards, and
-        `results` waits for them.
+        If this host has Postfix, its `postmap` checks the text first. An entry that repeats another is stored as a
+        comment. The hosts write the file afterwards, and `results` waits for them.
 
         Args:
             name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
             content: The text as a `str`, or as `bytes` that are compressed with zlib.
             node: Store the text for this member only.
-            force: Store the text even if it is empty, or has lost half of the file's lines.
+            force: Store the text even if it is empty, has lost half of the file's lines or keys, or has a line that
+                Postfix would hardly read as it was meant. Of two entries with the same key, the first then counts.
             expect_revision: Store the text only if the file still has this revision. 0 means that there is no file.
             reason, author: Why and by whom the file is changed, for its history.
 
@@ -124,7 +126,8 @@ class SharedFiles:
             Rejected: The name or the text is invalid, the text needs `force`, `node` is no member, or there is no room.
             Refusal: The check of the text could not be run.
         """
-        key, text = _key(name, node), unpack(name, content)
+        key = _key(name, node)
+        text = prepare(name, inflate(name, content), force=force)
         if node is not None and node not in (members := [each["name"] for each in self._overview()["members"]]):
             raise Rejected(f"{node} is no member", subject=node, remedy=f"the members are {', '.join(members)}")
         entry = self._config.entry(key, consistency="linearizable")
@@ -135,11 +138,10 @@ class SharedFiles:
             before = unpack(name, self.get(name, node=node).value)
         if entry is not None and text == before:
             return FileChange(entry.revision, False)
-        lines, former = count_lines(text), count_lines(before or "")
-        if 2 * lines <= former and not force:
-            fault = f"{name} would shrink from {former} to {lines} lines" if former else f"{name} is empty"
-            raise Rejected(fault, subject=name, remedy="mail may bounce; if that is meant, use --force")
-        packed = content if isinstance(content, bytes) else pack(name, text)
+        if not force:
+            check_change(name, before or "", text)
+        is_packed = isinstance(content, bytes) and inflate(name, content) == text.encode()
+        packed = content if is_packed else pack(name, text)
         self._check_room(key, len(packed))
         _check_text(name, text)
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)

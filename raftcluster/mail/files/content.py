@@ -40,8 +40,14 @@ def to_key(name: str) -> str:
 def clean(name: str, content: bytes) -> str:
     """The text of a file as people save it; each line ends with LF. Raises `Rejected` for what is no text."""
     text = to_text(content)
-    if "\0" in text or "\ufffd" in text:
-        raise Rejected(f"{name} is no text", subject=name, remedy="give the table's source, saved as UTF-8")
+    if found := re.search("[\0\ufffd]", text):
+        number = text.count("\n", 0, found.start()) + 1
+        if "\0" in text:
+            fault = f"{name} is no text: see line {number}"
+            raise Rejected(fault, subject=name, remedy="give the table's source, saved as UTF-8")
+        fault = f"{name}, line {number}: it has U+FFFD or an unknown byte, so a character was lost or is not UTF-8"
+        remedy = "correct it, and save the file as UTF-8; only a pattern in a .pcre file can match U+FFFD itself"
+        raise Rejected(fault, subject=name, remedy=remedy)
     return text if not text or text.endswith("\n") else f"{text}\n"
 
 
@@ -59,17 +65,17 @@ def unpack(name: str, value: Value) -> str:
 
     Raises `Rejected` for any other value.
     """
+    return clean(name, inflate(name, value))
+
+
+def inflate(name: str, value: Value) -> bytes:
+    """Return the bytes of a text, or of a value that is compressed with zlib. Raises `Rejected` for any other value."""
     if isinstance(value, str):
-        return clean(name, value.encode())
+        return value.encode()
     stream = zlib.decompressobj()
     with suppress(zlib.error, TypeError):
         content = stream.decompress(value, limits.FILE_BYTES + 1)
         if stream.eof and len(content) <= limits.FILE_BYTES:
-            return clean(name, content)
+            return content
     fault = f"{name} holds no text of at most {limits.FILE_BYTES // core_limits.MIB} MiB"
     raise Rejected(fault, subject=name, remedy="store it with `raftcluster files put`")
-
-
-def count_lines(text: str) -> int:
-    """The number of lines that are neither empty nor comments."""
-    return sum(1 for _ in re.finditer(r"^[ \t]*[^\s#]", text, re.MULTILINE))

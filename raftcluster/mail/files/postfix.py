@@ -12,6 +12,7 @@ from typing import Final
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits
 from raftcluster.mail.files.content import PATTERNS
+from raftcluster.mail.files.entries import read_entries
 
 SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
 """Searched after $PATH, which lacks these for most users."""
@@ -41,7 +42,7 @@ def build(folder: Path, name: str, text: str) -> None:
     faults = re.findall(rf"^.*?[ :]\./({re.escape(name)}.*)", done.stderr, re.MULTILINE)
     if faults:
         more = f", and {len(faults) - 1} more" if faults[1:] else ""
-        raise Rejected(f"{faults[0]:.200}{more}", subject=name, remedy="correct the file")
+        raise Rejected(f"{_with_lines(faults[0], name, text):.200}{more}", subject=name, remedy="correct the file")
     if "unsupported dictionary type" in done.stderr:
         raise Refusal(f"{name}: {_last_line(done)}", subject=name, remedy="install Postfix's package for that type")
     if "fatal:" in done.stderr or done.returncode not in ((0, 1) if kind in PATTERNS else (0,)):  # 1 is "not found".
@@ -69,6 +70,17 @@ def check_use(folder: Path) -> list[tuple[str, set[str]]]:
                     raise Refusal(fault, subject=parameter, remedy="keep that table in another folder")
                 uses.append((parameter, names))
     return uses
+
+
+def _with_lines(fault: str, name: str, text: str) -> str:
+    """Add the lines to postmap's warning about a duplicate, which names only the index and the folded key."""
+    found = re.search(r'duplicate entry: "(.*)"', fault)
+    if found is None:
+        return fault
+    numbers = [each.number for each in read_entries(text) if each.split()[0].casefold() == found[1].casefold()]
+    if len(numbers) < 2:
+        return fault
+    return f"{name}, line {numbers[1]}: {found[0]}, as in line {numbers[0]}"
 
 
 def _run(program: str, *arguments: str, folder: Path | None = None) -> subprocess.CompletedProcess[str]:

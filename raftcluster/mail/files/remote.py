@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
-from raftcluster.mail.files import content, limits
+from raftcluster.mail.files import content, limits, source
 
 CALLS: Final = CallTable()
 
@@ -21,7 +21,10 @@ def _results(
 class RemoteFiles(ApiPart):
     """`Node.files` in another process: see `SharedFiles`."""
 
-    clean, pack = staticmethod(content.clean), staticmethod(content.pack)
+    clean = staticmethod(content.clean)
+    pack = staticmethod(content.pack)
+    prepare = staticmethod(source.prepare)
+    describe_doubts = staticmethod(source.describe_doubts)
 
     @CALLS.declared("files.put", right="change")
     def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> Value:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import threading
+import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Unavailable
+from raftcluster import Rejected, Unavailable
 from raftcluster.config import reconciler
 from raftcluster.mail.files import api as files_api
 from raftcluster.mail.files import limits as files_limits
@@ -133,6 +134,32 @@ def test_put_refuses_what_would_bounce_mail(site: Site, monkeypatch: pytest.Monk
     assert (site.cluster[0].config.revision(), site.indexes()) == (revision, [ANN + BEN])
     assert results(site.put("", "--force")) == ["written"]
     assert site.indexes() == [""]
+
+
+def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: Site) -> None:
+    wildcard = "*@example.org OK\n"
+    assert "r.table, line 2: the key '*@example.org' has a wildcard" in site.put(ANN + wildcard)["error"]["message"]
+    with pytest.raises(Rejected, match="line 2"):
+        site.cluster[0].files.put("r.table", ANN + wildcard)
+    assert results(site.put(ANN + wildcard, "--force")) == ["written"]
+    later = site.run("files", "put", "r.table", "-", given=ANN + BEN + wildcard)
+    assert "warning: r.table, line 3" in later.stderr
+    assert site.indexes() == [ANN + BEN + wildcard]
+
+    raw = zlib.compress(b"/caf\xe9/ REJECT\n")
+    with pytest.raises(Rejected, match="line 1"):
+        site.cluster[0].files.put("h.regexp", raw)
+    site.cluster[0].files.put("h.regexp", raw, force=True)
+    assert site.out("files", "get", "h.regexp") == "/café/ REJECT\n"
+
+
+def test_an_export_with_a_duplicate_is_compared_and_stored(site: Site) -> None:
+    export = ANN + ANN.title()
+    assert f"@@\n+{ANN}" in site.out("files", "diff", "r.table", "-", given=export)
+    assert results(site.put(export)) == ["written"]
+    assert site.indexes() == [f"{ANN}# duplicate: {ANN.title()}"]
+    assert site.out("files", "diff", "r.table", "-", given=export) == ""
+    assert not site.put(export)["changed"]
 
 
 def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: Site) -> None:

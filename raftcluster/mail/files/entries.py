@@ -1,0 +1,166 @@
+"""The entries of a table as Postfix reads them, and the lines that it would read otherwise than they were meant.
+
+`postmap` accepts all of these lines without a warning, except for duplicates.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftcluster.errors import Rejected
+
+_LOGICAL_LINE: Final = re.compile(r"^[^\s#].*?(?=\n[^\s#]|\Z)", re.MULTILINE | re.DOTALL | re.ASCII)
+"""A line that begins at the margin, with the indented lines, comments and empty lines that follow it."""
+_CONTENT: Final = re.compile(r"[ \t]*[^\s#]", re.ASCII)
+_KEY: Final = re.compile(r'(?:[^\s"\\]+|\\.?|"(?:[^"\\]|\\.)*"?)*', re.ASCII)
+"""A key ends at the first white space that is neither quoted nor escaped."""
+_ACTION: Final = re.compile(r"OK|REJECT|DUNNO|DEFER\w*|DISCARD|HOLD|FILTER|PREPEND|REDIRECT|PERMIT|[45]\d\d")
+_RULES: Final = {
+    "cidr": re.compile(r"!?\[?(?:\d+\.\d+\.[\d.]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*)\]?(?:/\d+)?\s+\S"),
+    "pcre": re.compile(r"!?/.+/[a-zA-Z]*\s+\S"),
+    "regexp": re.compile(r"!?/.+/[a-zA-Z]*\s+\S"),
+}
+"""By the ending of a pattern file, this matches the beginning of a whole rule."""
+_USELESS_KEYS: Final = (
+    (r"""^["'].*[@.].*["'][,;]?$|^"\w+"$|^[\u2018-\u201e]""", "is in quotes", "remove them"),
+    (r'^[^"]*[,;]', "has a comma or a semicolon", "put only spaces or tabs between a key and its value"),
+    (r"^<.+>$", "is in angle brackets", "remove them"),
+    (r"^(?i:smtp|mailto):.*@", "has a prefix before the address", "remove the prefix"),
+    (r"[\x00-\x08\x7f-\xa0\xad\u2000-\u200b\u200e\u200f\u202a-\u202f\u2060\u3000]", "has an unseen sign", "remove it"),
+    (r"^!?/.+/[a-zA-Z]*$", "is a pattern", "put patterns into a file that ends in .pcre or .regexp"),
+    (r"^\[?[\da-fA-F]*[.:][\da-fA-F.:]*\]?/\d+$", "is a network", "put networks into a file that ends in .cidr"),
+    (r"^\*.|[@.]\*", "has a wildcard", "write the domain alone, or use a file that ends in .pcre or .regexp"),
+    (r"^(?:\d+\.){1,3}$", "ends with a dot", "remove the dot"),
+)
+"""Each row has the pattern of keys that Postfix never looks up, what is wrong with them, and the remedy."""
+_USELESS_KEY: Final = re.compile("|".join(f"({pattern})" for pattern, _, _ in _USELESS_KEYS))
+_PLAIN_KEY: Final = re.compile(r"[\w@.+=-]*\w", re.ASCII)
+"""Nearly all keys are of this form, which is much quicker to test."""
+
+
+class Line(NamedTuple):
+    """A line of a file, without white space at its ends. The first line has the number 1."""
+
+    number: int
+    text: str
+
+
+class Entry(NamedTuple):
+    """A logical line: one that begins at the margin, and the indented ones that continue it."""
+
+    lines: list[Line]
+
+    @property
+    def number(self) -> int:
+        """The number of its first line."""
+        return self.lines[0].number
+
+    def split(self) -> tuple[str, str]:
+        """Return the key and the value that it has in an indexed table."""
+        text = " ".join([each.text for each in self.lines])
+        key = _KEY.match(text)
+        assert key is not None  # The pattern also matches the empty text.
+        return key[0], text[key.end() :].strip()
+
+
+class Doubt(NamedTuple):
+    """A line that Postfix reads without a warning, but hardly as its author meant it."""
+
+    line: Line
+    fault: str
+    remedy: str
+
+
+def read_entries(text: str) -> Iterator[Entry]:
+    """Yield the logical lines of a table or a pattern file."""
+    number = 1
+    position = 0
+    for found in _LOGICAL_LINE.finditer(text):
+        number += text.count("\n", position, found.start())
+        position = found.start()
+        lines = enumerate(found[0].split("\n"), number)
+        yield Entry([Line(at, line.strip(" \t")) for at, line in lines if at == number or _CONTENT.match(line)])
+
+
+def count_entries(name: str, text: str) -> int:
+    """Return the number of logical lines. In a `.txt` file, an indented line counts by itself."""
+    pattern = re.compile(r"^[ \t]*[^\s#]", re.MULTILINE) if name.endswith(".txt") else _LOGICAL_LINE
+    return sum(1 for _ in pattern.finditer(text))
+
+
+def read_keys(text: str) -> dict[str, int]:
+    """Return the keys of an indexed table in lower case, each with the number of its line."""
+    return {each.split()[0].lower(): each.number for each in read_entries(text)}
+
+
+def without_duplicates(name: str, text: str, *, force: bool) -> str:
+    """Return an indexed table in which each entry that repeats a key has become a comment.
+
+    Postfix would use the first entry, too. But a host refuses a table about which `postmap` warns.
+
+    Raises:
+        Rejected: A repeated key has another value, and `force` is false.
+    """
+    firsts: dict[str, tuple[int, str]] = {}
+    lines: list[str] = []
+    for entry in read_entries(text):
+        key, value = entry.split()
+        first_number, first_value = firsts.setdefault(key.lower(), (entry.number, value))
+        if first_number == entry.number:
+            continue
+        if not _is_same_value(value, first_value) and not force:
+            fault = f"{name}, line {entry.number}: the key {key!r:.80} has another value in line {first_number}"
+            raise Rejected(fault, subject=name, remedy="remove one of them; with --force the first one counts")
+        lines = lines or text.split("\n")
+        for line in entry.lines:
+            lines[line.number - 1] = f"# duplicate: {line.text}"
+    return "\n".join(lines) if lines else text
+
+
+def find_doubts(name: str, text: str) -> Iterator[Doubt]:
+    """Yield the doubtful lines of a file, in their order."""
+    ending = name.rpartition(".")[2]
+    if ending == "txt":
+        return
+    for entry in read_entries(text):
+        if ending == "table":
+            yield from _doubt_key_and_value(entry)
+        head = entry.lines[0]
+        for before, line in zip(entry.lines, entry.lines[1:], strict=False):
+            if not before.text.endswith(",") and _looks_like_entry(ending, line.text, head.text):
+                fault = f"it is indented, so Postfix takes it as a part of line {head.number}"
+                yield Doubt(line, fault, "remove the indent, or end the line before it with a comma")
+
+
+def _is_same_value(one: str, other: str) -> bool:
+    """Tell whether two values mean the same. Case counts except in actions, since a value can be a path."""
+    return one.split() == other.split() or (one.upper() == other.upper() and bool(_ACTION.fullmatch(one.upper())))
+
+
+def _doubt_key_and_value(entry: Entry) -> Iterator[Doubt]:
+    key, value = entry.split()
+    line = entry.lines[0]
+    if not _PLAIN_KEY.fullmatch(key) and (found := _USELESS_KEY.search(key)):
+        assert found.lastindex is not None  # Each alternative is a group.
+        _, fault, remedy = _USELESS_KEYS[found.lastindex - 1]
+        yield Doubt(line, f"the key {key!r:.80} {fault}, so no address or name matches it", remedy)
+    elif value.startswith('"') and re.fullmatch(r'"[^"]+"', value):
+        yield Doubt(line, f"the value {value!r:.80} is in quotes, which Postfix takes as a part of it", "remove them")
+    elif "#" in value and re.match(r"[^\s@]*@[^#]*\s#", value):
+        yield Doubt(line, "Postfix takes the comment for further addresses", "give the comment a line of its own")
+
+
+def _looks_like_entry(ending: str, line: str, head: str) -> bool:
+    """Tell whether an indented line looks like an entry of its own, and not like the rest of the line `head`."""
+    if ending in _RULES:
+        return bool(_RULES[ending].match(line) and _RULES[ending].match(head))
+    words = line.split()
+    head_words = head.split()
+    if len(words) < 2 or len(head_words) < 2 or words[0].endswith(","):
+        return False
+    if words[1] == head_words[1] or _ACTION.fullmatch(words[1]):
+        return True
+    is_address_or_name = "@" in words[0] or ("." in words[0] and "=" not in words[0])
+    return len(words) == len(head_words) == 2 and is_address_or_name

@@ -1,0 +1,107 @@
+"""A table means what its author meant, or its line is named. tests/e2e/mail_hosts/test_tables.py asks Postfix."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster import Rejected
+from raftcluster.mail.files import limits
+from raftcluster.mail.files.source import check_change, prepare
+
+FIRST = {"table": "ann@example.org OK\n", "cidr": "192.0.2.0/24 OK\n", "pcre": "/^a/ OK\n", "regexp": "/^a/ OK\n"}
+
+
+@pytest.mark.parametrize(
+    ("ending", "line", "fault"),
+    [
+        ("table", "  ben@example.org OK", "indented"),
+        ("table", "\tben REJECT gone", "indented"),
+        ("table", " ben@example.org ben@example.net", "indented"),
+        ("cidr", "  2001:db8::/32 REJECT", "indented"),
+        ("pcre", "  /^b/i REJECT", "indented"),
+        ("regexp", "\t!/^b/ REJECT", "indented"),
+        ("table", '"ben@example.org"\t"OK"', "is in quotes"),
+        ("table", "'ben@example.org' OK", "is in quotes"),
+        ("table", 'ben@example.org "OK"', "the value"),
+        ("table", "ben@example.org, OK", "comma"),
+        ("table", "ben@example.org;REJECT gone", "semicolon"),
+        ("table", "<ben@example.org> OK", "angle brackets"),
+        ("table", "SMTP:ben@example.org OK", "prefix"),
+        ("table", "ben@example.org\u200b OK", "unseen"),
+        ("table", "ben@example.org\xa0REJECT gone", "unseen"),
+        ("table", "/^ben@/ OK", "is a pattern"),
+        ("table", "198.51.100.0/24 OK", "is a network"),
+        ("table", "*.example.net OK", "wildcard"),
+        ("table", "198.51.100.* OK", "wildcard"),
+        ("table", "198.51.100. OK", "ends with a dot"),
+        ("table", "info@example.org ben@example.org # sales", "comment"),
+    ],
+)
+def test_a_line_that_postfix_would_misread_is_named(ending: str, line: str, fault: str) -> None:
+    with pytest.raises(Rejected, match=f"a.{ending}, line 4: .*{fault}.*--force"):
+        check_change(f"a.{ending}", "", f"{FIRST[ending]}# staff\n\n{line}\n")
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.table", "<> OK\n* smtp:[relay.example]\n@example.org ann\n.example.org OK\nann@ OK\n198.51.100 OK\n"),
+        ("a.table", '"ann smith"@example.org OK\no\'neil@example.org OK\njörg@example.org OK\n2001:db8::1 OK\n'),
+        ("a.table", "[relay.example]:587 encrypt\nsales/east@example.org OK\nspam.example REJECT see rule #4\n"),
+        ("a.table", "all@example.org ann@example.org,\n  ben@example.org eve@example.org\n"),
+        ("a.table", "all@example.org\n  ann@example.org ben@example.org\n# gone\n  eve@example.org\n"),
+        ("a.table", "spam.example REJECT please ask\n  postmaster@example.org for help\n"),
+        ("a.table", "partner.example secure\n  match=mx.partner.example protocols=TLSv1.3\n"),
+        ("a.pcre", "/^Subject: (a|\n  b)/x\n  REJECT no\n"),
+        ("a.txt", "*.example.org\n  198.51.100.0/24 OK\n"),
+    ],
+)
+def test_what_postfix_reads_as_meant_passes_unchanged(name: str, text: str) -> None:
+    check_change(name, "", text)
+    assert prepare(name, text.encode()) == text
+
+
+def test_keys_that_vanish_are_guarded_though_the_lines_are_as_many() -> None:
+    before = "".join(f"user{number}@example.org OK\n" for number in range(100))
+    check_change("a.table", before, before.upper())
+    check_change("a.table", before, before.replace(".org", ".net", 49))
+    with pytest.raises(Rejected, match=r"lose 50 of its 100 keys, such as 'user0@example\.org' in line 1"):
+        check_change("a.table", before, before.replace(".org", ".net", 50))
+
+
+def test_a_duplicate_becomes_a_comment_unless_it_contradicts() -> None:
+    assert prepare("a.table", b"a b c\nA b\n  c\nd e\n") == "a b c\n# duplicate: A b\n# duplicate: c\nd e\n"
+    with pytest.raises(Rejected, match="line 3: the key 'A' has another value in line 1"):
+        prepare("a.table", b"a OK\n\nA REJECT\n")
+    assert prepare("a.table", b"a OK\nA REJECT\n", force=True) == "a OK\n# duplicate: A REJECT\n"
+
+
+@pytest.mark.parametrize("name", ["a.pcre", "a.regexp"])
+@pytest.mark.parametrize(("raw", "escaped"), [(b"\xc0", r"\xC0"), (b"\xef\xbb\xbf", r"\xEF\xBB\xBF"), (b"\r", r"\x0D")])
+def test_a_pattern_whose_bytes_would_change_is_named(name: str, raw: bytes, escaped: str) -> None:
+    with pytest.raises(Rejected, match="line 2") as refusal:
+        prepare(name, b"# f\xfcr alle\r\n/a" + raw + b"/ REJECT\r\n")
+    assert f"write {escaped}" in str(refusal.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_patterns_in_unicode_are_taken(encoding: str, line_end: str) -> None:
+    text = "/Grüße/ OK\n/b/ OK\n"
+    assert prepare("a.pcre", text.replace("\n", line_end).encode(encoding)) == text
+
+
+def test_the_replacement_character_is_escaped_for_pcre_and_named_elsewhere() -> None:
+    text = "# \ufffd\n/a\ufffd\\\ufffd/ REJECT \ufffd\n"
+    assert prepare("a.pcre", text.encode()) == "# ?\n/a\\xEF\\xBF\\xBD\\xEF\\xBF\\xBD/ REJECT ?\n"
+    for name in ("a.regexp", "a.table"):
+        with pytest.raises(Rejected, match=r"line 2: it has U\+FFFD"):
+            prepare(name, text.encode())
+    with pytest.raises(Rejected, match="line 1"):
+        prepare("a.pcre", b"/\x81/ REJECT\n", force=True)
+
+
+def test_a_text_that_is_too_large_only_as_utf8_has_its_size_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "FILE_BYTES", 10)
+    with pytest.raises(Rejected, match="has 17 bytes as UTF-8"):
+        prepare("a.txt", b"\xe4" * 8)
