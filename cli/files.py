@@ -29,7 +29,9 @@ _MEANINGS = {
 
 node_option = click.option("--node", metavar="NAME", type=plain_name, help="The version that only the host NAME has.")
 force_option = click.option(
-    "--force", is_flag=True, help="Accept a file that is empty, has lost half its lines or keys, or has doubtful lines."
+    "--force",
+    is_flag=True,
+    help="Accept a file that is empty, has lost half its lines or keys, or has doubtful lines or secrets.",
 )
 wait_option = click.option(
     "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."

@@ -126,7 +126,7 @@ class FilesStatus(TypedDict):
     problems: dict[str, str]
     """Maps the name of each file that differs from the cluster's to the reason."""
     warnings: dict[str, str]
-    """Maps the name of each file whose changes Postfix would miss to the reason."""
+    """Maps the name of each file that Postfix cannot use, or whose changes it would miss, to the reason and remedy."""
     left_over: list[str]
     """These files are no longer shared."""
 

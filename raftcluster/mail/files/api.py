@@ -25,7 +25,9 @@ from raftcluster.internal.limits import MIB
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare
+from raftcluster.mail.files.usage import find_uses
 from raftcluster.mail.files.writer import Writer
+from raftcluster.mail.postconf import find, read_configuration
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
 FILES_BYTES: Final = 16 * MIB
@@ -82,7 +84,8 @@ class SharedFiles:
     ) -> None:
         """Without a `folder` this node writes no files, but can change them for the others."""
         self._config, self._overview = config, overview
-        self._writer = Writer(Path(folder).absolute()) if folder else None
+        self._folder = Path(folder).absolute() if folder else None
+        self._writer = None if self._folder is None else Writer(self._folder)
 
     def start(self) -> None:
         """Begin to write, until the configuration is closed."""
@@ -92,6 +95,11 @@ class SharedFiles:
     def status(self) -> OptionalStatus:
         """Return this feature's part of the node's status, without waiting."""
         return {} if self._writer is None else {"files": self._writer.status}
+
+    def alarms(self) -> dict[str, str]:
+        """Return the alarm `files-unusable` while this host's Postfix names a file in a way that stalls mail."""
+        errors = () if self._writer is None else self._writer.errors
+        return {"files-unusable": " ".join(errors)} if errors else {}
 
     def put(
         self,
@@ -113,8 +121,8 @@ class SharedFiles:
             name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
             content: The text as a `str`, or as `bytes` that are compressed with zlib.
             node: Store the text for this member only.
-            force: Store the text even if it is empty, has lost half of the file's lines or keys, or has a line that
-                Postfix would hardly read as it was meant. Of two entries with the same key, the first then counts.
+            force: Store the text even if it is empty, has lost half of the file's lines or keys, holds secrets, or has
+                a line that Postfix would hardly read as it was meant. Of two entries with one key, the first counts.
             expect_revision: Store the text only if the file still has this revision. 0 means that there is no file.
             reason, author: Why and by whom the file is changed, for its history.
 
@@ -140,6 +148,7 @@ class SharedFiles:
             return FileChange(entry.revision, False)
         if not force:
             check_change(name, before or "", text)
+            self._check_secrets(name, text)
         is_packed = isinstance(content, bytes) and inflate(name, content) == text.encode()
         packed = content if is_packed else pack(name, text)
         self._check_room(key, len(packed))
@@ -277,6 +286,22 @@ class SharedFiles:
         keys = [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]
         return [entry for key in keys if shared_key(key).startswith(PREFIX) and (entry := self._config.entry(key))]
 
+    def _check_secrets(self, name: str, text: str) -> None:
+        """Refuse passwords and private keys, since nothing takes a text out of the history again."""
+        uses = []
+        if self._folder is not None:
+            with suppress(Refusal):  # The writer reports a configuration that cannot be read.
+                configuration = read_configuration()
+                uses = [] if configuration is None else find_uses(configuration, self._folder)
+        if settings := [use.setting for use in uses if use.name == name and use.has_secrets]:
+            fault = f"Postfix's {settings[0]} takes secrets from {name}"
+        elif "passw" in name or "PRIVATE KEY-----" in text:
+            fault = f"{name} seems to hold passwords or a private key"
+        else:
+            return
+        remedy = "all users of a host could read it, and history and backups keep it; if that is meant, use --force"
+        raise Rejected(fault, subject=name, remedy=remedy)
+
     def _check_room(self, key: str, size: int) -> None:
         others = [len(codec.pack(each.value)) for each in self._entries() if each.key != key]
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
@@ -304,7 +329,7 @@ def _no_file(name: str, which: str = "") -> Rejected:
 def _check_text(name: str, text: str) -> None:
     """The check that each host will make. A host without Postfix leaves it to them."""
     try:
-        if postfix.find("postmap"):
+        if find("postmap"):
             with TemporaryDirectory(prefix="raftcluster-") as folder:
                 postfix.build(Path(folder), name, text)
     except OSError as error:

@@ -31,6 +31,9 @@ class FilesExtension(Extension):
     def status(self) -> Mapping[str, Any]:
         return self.files.status()
 
+    def alarms(self) -> Mapping[str, str]:
+        return self.files.alarms()
+
     def destroy_notes(self) -> Sequence[str]:
         if self._folder is None or not any(Path(self._folder).glob("*")):
             return ()

@@ -1,33 +1,16 @@
-"""The two programs that a node runs for shared files, as its own user: this host's `postmap` and `postconf`."""
+"""Indexes and checks a shared file with this host's `postmap`, which the node runs as its own user."""
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
-from typing import Final
 
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits
 from raftcluster.mail.files.content import PATTERNS
 from raftcluster.mail.files.entries import read_entries
-
-SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
-"""Searched after $PATH, which lacks these for most users."""
-COMMAND_PARAMETERS: Final = (
-    "alias_maps alias_database forward_path mailbox_command_maps virtual_uid_maps virtual_gid_maps".split()
-)
-"""The tables of these parameters name commands to run or users to act as.
-
-An alias's command runs as the owner of the index, who has the node's keys.
-"""
-
-
-def find(program: str) -> str | None:
-    """The path of one of Postfix's programs; None if it is not installed."""
-    return shutil.which(program) or shutil.which(program, path=SYSTEM_PATH)
+from raftcluster.mail.postconf import find
 
 
 def build(folder: Path, name: str, text: str) -> None:
@@ -47,29 +30,6 @@ def build(folder: Path, name: str, text: str) -> None:
         raise Refusal(f"{name}: {_last_line(done)}", subject=name, remedy="install Postfix's package for that type")
     if "fatal:" in done.stderr or done.returncode not in ((0, 1) if kind in PATTERNS else (0,)):  # 1 is "not found".
         raise Refusal(f"{name}: {_last_line(done)}", subject=name)
-
-
-def check_use(folder: Path) -> list[tuple[str, set[str]]]:
-    """The parameters of main.cf and master.cf that name files in `folder`, with the names of these.
-
-    Raises `Refusal` if Postfix takes commands or user ids from there, or if its configuration cannot be read.
-    """
-    uses, real = list[tuple[str, set[str]]](), os.path.realpath(folder)
-    for option in ("-x", "-xP") if find("postconf") else ():
-        done = _run("postconf", option)
-        if "main.cf: No such file" in done.stderr:  # Postfix is installed, but not in use.
-            break
-        if done.returncode:
-            raise Refusal(f"Postfix's configuration cannot be checked: {_last_line(done)}", subject="postconf")
-        for line in done.stdout.splitlines():
-            parameter, _, value = line.partition(" = ")
-            paths = (Path(os.path.realpath(each)) for each in re.findall(r"/[^\s,{}]*", value))
-            if names := {each.name for each in paths if each.is_relative_to(real)}:
-                if parameter.rpartition("/")[2] in COMMAND_PARAMETERS:
-                    fault = f"Postfix's {parameter} names {folder}, so a shared file could run commands"
-                    raise Refusal(fault, subject=parameter, remedy="keep that table in another folder")
-                uses.append((parameter, names))
-    return uses
 
 
 def _with_lines(fault: str, name: str, text: str) -> str:

@@ -14,20 +14,16 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
+from raftcluster.mail.files.usage import CHANGED, TableFinding, Use, check_tables, find_uses
+from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
 from raftcluster.storage.directory import sync_directory
 
 log = logging.getLogger("raftcluster.files")
 
-CHANGED: Final = "changed"
-"""This empty table is replaced after each pattern file.
-
-A process of Postfix notices a new index, but no new pattern file. One that has this table open restarts, and reads all
-its tables again.
-"""
 WORK: Final = ".new"
 
 Stamp = tuple[int, int, int] | None
@@ -38,7 +34,7 @@ class FilesNotWritten(Exception):
 
 
 class Writer:
-    """Makes a folder follow the keys below `files/`. Thread: that of `Config.apply`; `status` may be read from any."""
+    """Makes a folder follow the keys below `files/`. Thread: that of `Config.apply`; any may read the attributes."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -47,16 +43,23 @@ class Writer:
 
         It is empty at the start, so every file is written once.
         """
+        self._index_type = ""
+        self.errors: Sequence[str] = ()
+        """These say where Postfix names a file in a way that stalls mail, and what to do about it."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
         """Write the files that differ from `values`, and raise `FilesNotWritten` for those that fail."""
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
-        problems, warnings = dict[str, str](), dict[str, str]()
-        if wanted:
-            with self._noting(problems, *wanted):
-                warnings = _without_changed(postfix.check_use(self._folder))
-                problems = self._write_all(wanted)
+        problems: dict[str, str] = {}
+        configuration = None
+        with self._noting(problems, *wanted):
+            configuration = read_configuration()
+            if wanted:
+                problems = self._write_all(wanted, self._adapt_to(configuration))
+        findings = [] if configuration is None else check_tables(configuration, self._folder)
+        self.errors = [_describe(each) for each in findings if each.level == "error"]
+        warnings = {each.name: _describe(each) for each in reversed(findings)}  # The gravest of each file remains.
         left_over = []
         with suppress(OSError):
             left_over = sorted(name for name in os.listdir(self._folder) if is_name(name) and name not in wanted)
@@ -66,8 +69,27 @@ class Writer:
         if problems:
             raise FilesNotWritten("; ".join(dict.fromkeys(problems.values())))
 
-    def _write_all(self, wanted: Mapping[str, Value]) -> dict[str, str]:
-        """The problems by name. Raises what concerns all files."""
+    def _adapt_to(self, configuration: Configuration | None) -> list[Use]:
+        """Follow a change of Postfix's type of index, and return the places where it names the files.
+
+        Raises `Refusal` if Postfix takes commands or user ids from the folder.
+        """
+        if configuration is None:
+            return []
+        uses = find_uses(configuration, self._folder)
+        for use in uses:
+            if use.runs_commands:
+                fault = f"Postfix's {use.setting} names {self._folder}, so a shared file could run commands"
+                raise Refusal(fault, subject=use.setting, remedy="keep that table in another folder")
+        index_type = configuration.value("default_database_type")
+        if index_type != self._index_type:
+            self._index_type = index_type
+            self._written = {name: (None, {}) for name in self._written}
+        return uses
+
+    def _write_all(self, wanted: Mapping[str, Value], uses: Sequence[Use]) -> dict[str, str]:
+        """Write the files, and return the problems by name. Raises what concerns all files."""
+        read_once = {use.name for use in uses if use.is_read_once}
         if not self._folder.is_dir():
             self._folder.mkdir()
             self._folder.chmod(0o755)
@@ -78,9 +100,10 @@ class Writer:
                 to_key(name)  # `config set` can make any key.
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
-                    if name.endswith(PATTERNS):
+                    if name.endswith(PATTERNS) or name in read_once:
                         self._written.pop(CHANGED, None)
-        if tables := [name for name in names if name not in problems and not name.endswith(".txt")]:
+        for_postfix = [name for name in names if not name.endswith(".txt") or name in read_once]
+        if tables := [name for name in for_postfix if name not in problems]:
             with self._noting(problems, *tables):
                 self._write(CHANGED, "")
         return problems
@@ -118,15 +141,8 @@ class Writer:
         return True
 
 
-def _without_changed(uses: Sequence[tuple[str, set[str]]]) -> dict[str, str]:
-    """A warning for each pattern file that Postfix names, but nowhere beside `CHANGED`."""
-    noticed = {name for _, names in uses if CHANGED in names for name in names}
-    return {
-        name: f"Postfix's {parameter} lacks the table `{CHANGED}`, so {name} acts only after a reload"
-        for parameter, names in uses
-        for name in names - noticed
-        if is_name(name) and name.endswith(PATTERNS)
-    }
+def _describe(finding: TableFinding) -> str:
+    return f"{finding.problem} {finding.remedy}"
 
 
 def _stamp(path: Path) -> Stamp:

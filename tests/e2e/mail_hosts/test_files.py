@@ -36,3 +36,13 @@ def test_postfix_follows_a_change_at_another_host_and_needs_no_node(system_log: 
         second.postfix.send("198.51.100.7", "sender@shop.test", f"ben@{DOMAIN}", subject="no node")
         second.postfix.delivered("no node")
         assert ": reload" not in second.postfix.log()
+
+
+def test_a_table_without_an_index_acts_at_once_beside_changed(system_log: SystemLog) -> None:
+    with sharing(1, system_log, table("ann")) as (host,):
+        main_cf = host.postfix.configuration / "main.cf"
+        main_cf.write_text(main_cf.read_text().replace("${default_database_type}:$shared/rec", "texthash:$shared/rec"))
+        host.postfix.reload()
+        assert host.answer("ben") == 550
+        assert host.put("recipients.table", table("ann", "ben")).returncode == 0
+        assert host.answer("ben") == 250

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.mail.files import postfix
+from raftcluster.mail import postconf
 
 POSTMAP = """\
 #!/bin/sh
@@ -32,14 +32,15 @@ cat "$0$1"
 
 @pytest.fixture
 def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The only folder with programs. `postconf` prints the files `postconf-x` and `postconf-xP` there."""
+    """The only folder with programs. `postconf` prints the files `postconf-x`, `-xP` and `-M` there."""
     folder = tmp_path / "bin"
     folder.mkdir()
     for name in ("awk", "cat", "cp"):
         (folder / name).symlink_to(str(shutil.which(name)))
-    for name, text in {"postmap": POSTMAP, "postconf": POSTCONF, "postconf-x": "", "postconf-xP": ""}.items():
+    settings = {"postconf-x": "", "postconf-xP": "", "postconf-M": ""}
+    for name, text in {"postmap": POSTMAP, "postconf": POSTCONF, **settings}.items():
         (folder / name).write_text(text)
         (folder / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(folder))
-    monkeypatch.setattr(postfix, "SYSTEM_PATH", str(folder))
+    monkeypatch.setattr(postconf, "SYSTEM_PATH", str(folder))
     return folder

@@ -18,7 +18,7 @@ from raftcluster import Rejected, Unavailable
 from raftcluster.config import reconciler
 from raftcluster.mail.files import api as files_api
 from raftcluster.mail.files import limits as files_limits
-from raftcluster.mail.files import postfix
+from raftcluster.mail.files import writer
 from raftcluster.server.call_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.commands import run
@@ -234,8 +234,29 @@ def test_put_warns_if_postfix_would_miss_a_pattern_file(site: Site, tools: Path)
     (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}\n")
     assert "postscreen_access_list lacks the table" in site.out("files", "put", "c.cidr", "-", given=ANN)
     assert "c.cidr acts only after a reload" in site.out("files", "list")
-    (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}, {changed}\n")
+    main_cf = f"default_database_type = hash\nmine = {patterns}\npostscreen_access_list = {patterns}, {changed}\n"
+    (tools / "postconf-x").write_text(main_cf)
     assert "lacks" not in site.out("files", "put", "c.cidr", "-", given=BEN)
+
+
+def test_a_mistyped_name_is_a_warning_and_an_alarm(site: Site, tools: Path) -> None:
+    (tools / "postconf-x").write_text(f"relay_recipient_maps = hash:{site.folder}/mx0/rr.table\n")
+    assert "There is a file r.table" in site.put(ANN)["hosts"][0]["problem"]
+    assert "rr.table, which does not exist" in site.out("files", "list")
+    eventually(lambda: "rr.table" in site.cluster[0].status()["alarms"].get("files-unusable", ""))
+    (tools / "postconf-x").write_text("")
+    site.put(ANN + BEN)
+    eventually(lambda: "files-unusable" not in site.cluster[0].status()["alarms"])
+
+
+def test_passwords_are_stored_only_with_force(site: Site, tools: Path) -> None:
+    main_cf = f"default_database_type = hash\nsmtp_sasl_password_maps = hash:{site.folder}/mx0/r.table\n"
+    (tools / "postconf-x").write_text(main_cf)
+    login = "[relay.example]:587 ann:secret\n"
+    assert "smtp_sasl_password_maps takes secrets" in site.put(login)["error"]["message"]
+    assert "seems to hold passwords" in site.run("files", "put", "sasl_passwd.table", "-", given=login).stderr
+    assert site.cluster[0].files.log() == []
+    assert "change the secrets" in site.put(login, "--force")["hosts"][0]["problem"]
 
 
 def test_an_editor_that_is_missing_leaves_no_draft(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -269,7 +290,7 @@ def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: Site, monkeypat
 
 def test_a_host_that_takes_too_long_is_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
-    monkeypatch.setattr(postfix, "check_use", lambda folder: go_on.wait(60) and [])
+    monkeypatch.setattr(writer, "read_configuration", lambda: go_on.wait(60) and None)
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
     go_on.set()
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])

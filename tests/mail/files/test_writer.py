@@ -138,6 +138,7 @@ def test_edits_on_the_host_are_undone_and_a_removed_file_stays(folder: Path) -> 
         ("-x", "alias_maps = hash:/etc/aliases, hash:{0}/shared/a.table"),
         ("-x", "mailbox_command_maps = proxy:hash:{0}//bin/../shared/a.table"),
         ("-x", "virtual_uid_maps = unionmap:{{static:5, hash:{0}/link/a.table}}"),
+        ("-x", "alias_maps = hash:{0}/aliases"),
         ("-xP", "local/unix/alias_maps = hash:{0}/shared/a.table"),
     ],
 )
@@ -146,6 +147,8 @@ def test_nothing_is_written_while_postfix_takes_commands_from_the_folder(
 ) -> None:
     writer, settings = Writer(folder), tools / f"postconf{option}"
     (folder.parent / "link").symlink_to(folder)
+    (folder.parent / "aliases.db").symlink_to(folder / "a.table.db")
+    (tools / "postconf-M").write_text("local unix - n n - - local\nsmtp inet n - n - - smtpd\n")
     settings.write_text(line.format(folder.parent))
     assert f"{line.split()[0]} names {folder}" in problems(writer, {"a.table": TABLE})["a.table"]
     assert not folder.exists()

@@ -1,0 +1,224 @@
+"""How this host's Postfix names the shared files, and which of its settings defeat them. Begin with `check_tables`."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Literal
+
+from raftcluster.mail.files.content import PATTERNS, is_name
+from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
+
+CHANGED: Final = "changed"
+"""This empty table is replaced after each file that Postfix reads without an index.
+
+A process of Postfix notices a new index, but no other new file. One that has this table open restarts, and reads all
+its tables again.
+"""
+COMMAND_PARAMETERS: Final = (
+    "alias_maps alias_database forward_path mailbox_command_maps virtual_uid_maps virtual_gid_maps".split()
+)
+"""The tables of these parameters name commands to run or users to act as.
+
+An alias's command runs as the owner of the index, who has the node's keys.
+"""
+INDEX_ENDINGS: Final = {"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb", "dbm": ".pag", "sdbm": ".pag"}
+"""For each type of indexed table, Postfix opens the file that has this ending after the table's name."""
+
+_SECRET_PARAMETER: Final = re.compile(r".*_password_maps|tls_server_sni_maps|.*key_file|.*_tls_chain_files")
+_READERS: Final = {
+    r"postscreen_.*": ("postscreen",),
+    r"smtpd_.*|mynetworks|(?:local|relay)_recipient_maps": ("smtpd",),
+    r"smtp_.*": ("smtp",),
+    r"lmtp_.*": ("lmtp",),
+    r"(?:mime_|nested_|milter_)?header_checks|body_checks|.*_bcc_maps|sender_canonical_maps": ("cleanup",),
+    r"virtual_alias_maps|(?:recipient_)?canonical_maps": ("cleanup", "smtpd"),
+    r"virtual_mailbox_maps": ("smtpd", "virtual"),
+    r"(?:transport|relocated|sender_dependent_.*)_maps": ("trivial-rewrite",),
+    r"mydestination|(?:relay|virtual_alias|virtual_mailbox)_domains": ("trivial-rewrite",),
+}
+"""For each pattern of parameters, these daemons open their tables."""
+_TABLE: Final = re.compile(r"(proxy:)?(?:(\w+):)?(/[^\s,{}]*)")
+
+
+@dataclass(frozen=True, slots=True)
+class Use:
+    """A place where Postfix's configuration names a file in the folder."""
+
+    setting: str
+    """A parameter of main.cf, or a service's own as `smtp/inet/NAME`."""
+    type: str
+    """The type of the table. It is empty for a plain list, such as a file of domains."""
+    name: str
+    is_proxied: bool
+
+    @property
+    def parameter(self) -> str:
+        """The setting without its service."""
+        return self.setting.rpartition("/")[2]
+
+    @property
+    def is_read_once(self) -> bool:
+        """True if a process of Postfix reads the file only when it starts."""
+        return self.type not in INDEX_ENDINGS
+
+    @property
+    def runs_commands(self) -> bool:
+        """True if Postfix takes commands or user ids from the file."""
+        return self.parameter in COMMAND_PARAMETERS
+
+    @property
+    def has_secrets(self) -> bool:
+        """True if Postfix takes passwords or private keys from the file."""
+        return bool(_SECRET_PARAMETER.fullmatch(self.parameter))
+
+
+@dataclass(frozen=True, slots=True)
+class TableFinding(Finding):
+    """A finding about one file of the folder."""
+
+    name: str
+    """The file that it concerns. For a mistyped name, this is the file that was probably meant."""
+
+
+def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -> list[TableFinding]:
+    """Find the settings of Postfix that defeat the shared files. This runs no program and changes nothing.
+
+    Args:
+        configuration: That of this host's Postfix.
+        folder: The folder to which this host's node writes the files.
+
+    Returns:
+        The findings, errors first. An error stalls mail or stops the node from writing. With a warning, Postfix misses
+        a change or misreads a file, or a secret is laid open.
+    """
+    folder = Path(folder)
+    uses = find_uses(configuration, folder)
+    known = {use.name for use in uses if _readers(configuration, use.parameter)}
+    values = dict(configuration.settings())
+    findings: dict[tuple[str, str, str], TableFinding] = {}
+    # Many parameters inherit another's value, as `mime_header_checks` does. The source has the shorter name.
+    for use in sorted(uses, key=lambda each: len(each.setting)):
+        if use.name in known and not (_readers(configuration, use.parameter) or use.runs_commands or use.has_secrets):
+            continue  # This is a variable of the site's own, or a parameter that inherits from a known one.
+        if finding := _judge(use, uses, configuration, folder):
+            findings.setdefault((values[use.setting], use.name, finding.level), finding)
+    return sorted(findings.values(), key=lambda each: (each.level, each.setting))
+
+
+def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
+    """Return each place where main.cf or master.cf names a file in `folder`, also through a link to it or its index."""
+    real = os.path.realpath(folder)
+    uses = []
+    for setting, value in configuration.settings():
+        if setting in ("proxy_read_maps", "proxy_write_maps"):
+            continue  # These only permit tables, and by default they repeat nearly all others.
+        for proxy, kind, path in _TABLE.findall(value):
+            for ending in dict.fromkeys(["", *INDEX_ENDINGS.values()]):
+                target = Path(os.path.realpath(path + ending))
+                if target.is_relative_to(real):
+                    name = str(target.relative_to(real)).removesuffix(ending)
+                    uses.append(Use(setting, kind, name, is_proxied=bool(proxy)))
+                    break
+    return uses
+
+
+def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path) -> TableFinding | None:
+    """Return the gravest finding about one use, if there is any."""
+
+    def finding(level: Literal["error", "warning"], problem: str, remedy: str, name: str = use.name) -> TableFinding:
+        return TableFinding(level, "tables", use.setting, f"Postfix's {use.setting} {problem}.", remedy, name)
+
+    if use.runs_commands:
+        problem = f"names {folder}, so a shared file could run commands, and the node writes none"
+        return finding("error", problem, "Keep that table in another folder.")
+    path = folder / use.name
+    if os.path.isdir(path):
+        return None
+    is_ours = is_name(use.name) or use.name == CHANGED
+    ending = "table" if use.name == CHANGED else use.name.rpartition(".")[2]
+    default_type = configuration.value("default_database_type")
+    right_type = {"table": "${default_database_type}", "txt": "texthash"}.get(ending, ending)
+    retype = f"Write {right_type}:{path} there, and reload Postfix."
+
+    if _is_missing(path) and _is_missing(f"{path}{INDEX_ENDINGS.get(use.type, '')}"):
+        problem = f"names {path}, which does not exist, so mail that needs it is deferred"
+        remedy = "Store it with `raftcluster files put`, or correct the name."
+        if similar := _similar_name(use.name, folder):
+            return finding("error", problem, f"{remedy} There is a file {similar}.", similar)
+        return finding("error", problem, remedy)
+    if is_ours and use.type in INDEX_ENDINGS:
+        if ending != "table" or use.type != default_type:
+            problem = f"reads {use.name} as {use.type}, but the node keeps no such index, so mail is deferred or misled"
+            return finding("error", problem, retype)
+        if _is_missing(f"{path}{INDEX_ENDINGS[use.type]}"):
+            problem = f"reads {use.name} as {use.type}, but that index is missing, so mail that needs it is deferred"
+            return finding("error", problem, "A running node makes it within a minute if the file is still shared.")
+    if not use.type and use.parameter.endswith(("_maps", "_checks")):
+        return finding("error", f"names {use.name} without a type, so Postfix cannot open it", retype)
+    if use.has_secrets:
+        problem = f"takes secrets from {use.name}, which every user of a host can read"
+        remedy = "Keep that file in another folder, and change the secrets: the history and backups keep the text."
+        return finding("warning", problem, remedy)
+    if not is_name(use.name) or not use.is_read_once:
+        return None
+    is_misread = use.type in (*PATTERNS, "texthash") and ending != "txt"
+    if is_misread and (use.type, ending) not in ((ending, ending), ("pcre", "regexp"), ("texthash", "table")):
+        return finding("warning", f"reads {use.name} as {use.type}, so its lines may not match as meant", retype)
+    if not _is_noticed(use, uses, configuration):
+        changed = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{folder / CHANGED}"
+        remedy = f"Add {changed} to that list in the same way, and reload Postfix this once."
+        return finding("warning", f"lacks the table `{CHANGED}`, so {use.name} acts only after a reload", remedy)
+    return None
+
+
+def _is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
+    """Tell whether each process that reads the file also has the table `CHANGED` open."""
+    indexes = [each for each in uses if each.name == CHANGED and not each.is_read_once]
+    signals = {each.setting for each in indexes if each.is_proxied == use.is_proxied}
+    if use.setting in signals or (use.is_proxied and signals):
+        return True
+    daemons = _readers(configuration, use.parameter)
+    services = [
+        each
+        for each in configuration.services.values()
+        if each.command in daemons and configuration.setting(use.parameter, each) == use.setting
+    ]
+    return bool(services) and all(_opens_any(each, signals, configuration) for each in services)
+
+
+def _opens_any(service: MasterService, settings: set[str], configuration: Configuration) -> bool:
+    """Tell whether a service opens the tables of one of these settings."""
+    for setting in settings:
+        parameter = setting.rpartition("/")[2]
+        is_reader = service.command in _readers(configuration, parameter)
+        if is_reader and configuration.setting(parameter, service) == setting:
+            return True
+    return False
+
+
+def _readers(configuration: Configuration, parameter: str) -> tuple[str, ...]:
+    """Return the daemons that open the tables of a parameter. There are none for a parameter that is not known here."""
+    if parameter in split_list(configuration.value("smtpd_restriction_classes")):
+        return ("smtpd",)
+    return next((daemons for pattern, daemons in _READERS.items() if re.fullmatch(pattern, parameter)), ())
+
+
+def _is_missing(path: str | Path) -> bool:
+    """Tell whether a file surely does not exist. One that this user may not look for can be there for Postfix."""
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
+
+
+def _similar_name(name: str, folder: Path) -> str | None:
+    with suppress(OSError):
+        names = [each for each in os.listdir(folder) if is_name(each)]
+        return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.8)), None)
+    return None
