@@ -112,7 +112,7 @@ def export(id: str) -> None:
 @quarantine.command()
 @click.argument("id")
 def discard(id: str) -> None:
-    """Delete the message ID for good, on all nodes. Its files are removed an hour later."""
+    """Delete the message ID for good, on all nodes. Its files are removed within seconds."""
     existed = control().quarantine.discard(id, author=author())
     output.result({"id": id, "was_there": existed}, "discarded" if existed else "there is no such message")
 

@@ -9,19 +9,41 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Container, Iterable
-from itertools import chain, islice
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from raftcluster.mail.quarantine.id_set import IdSet
+
+_IDS_AT_ONCE: Final = 1_000
+"""This many ids are moved while the lock is held."""
+
+
+class Count(NamedTuple):
+    """A number of messages, and the id of the oldest, which is empty if there are none."""
+
+    number: int = 0
+    example: str = ""
+
+    def plus(self, other: Count) -> Count:
+        """Return the count of the messages of both."""
+        return Count(self.number + other.number, self.example or other.example)
 
 
 class Tally(NamedTuple):
-    """The ids of the due messages that this host lacks."""
+    """The due messages that this host lacks."""
 
-    to_fetch: list[str]
-    away: list[str]
-    lost: list[str]
+    to_fetch: Count
+    away: Count
+    lost: Count
     is_complete: bool
     """False while the cluster may have due messages of which this host does not know yet."""
+
+
+class _Young(NamedTuple):
+    """A message that joins a group at the monotonic time `due`."""
+
+    due: float
+    group: IdSet
 
 
 class Backlog:
@@ -29,30 +51,45 @@ class Backlog:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Each of these maps a message's id to the monotonic time from which it is due.
-        self._to_fetch: dict[str, float] = {}
-        self._away: dict[str, float] = {}
-        self._lost: dict[str, float] = {}
+        self._young: dict[str, _Young] = {}
+        """The messages that are not due yet, by their ids."""
+        self._to_fetch = IdSet()
+        self._away = IdSet()
+        self._lost = IdSet()
         self._groups = (self._to_fetch, self._away, self._lost)
         self._is_complete = False
 
     def tally(self) -> Tally:
         """Return the messages that are due now."""
+        with self._lock:
+            self._ripen()
+            return Tally(count(self._to_fetch), count(self._away), count(self._lost), self._is_complete)
+
+    def batches(self, size: int) -> Iterator[list[str]]:
+        """Yield the ids of all messages, due or not, in lists of up to `size`."""
+        with self._lock:
+            young = IdSet(self._young)
+        for group in (young, *self._groups):
+            yield from group.batches(size)
+
+    def among(self, ids: Sequence[str]) -> set[str]:
+        """Return those of these messages that are in the backlog."""
+        with self._lock:
+            return self._due_among(ids) | (self._young.keys() & ids)
+
+    def due_among(self, ids: Sequence[str]) -> set[str]:
+        """Return those of these messages that are in the backlog and due."""
+        with self._lock:
+            self._ripen()
+            return self._due_among(ids)
+
+    def add(self, seconds: Mapping[str, float]) -> None:
+        """Note messages, each with the seconds until it is due. A known one stays as it is."""
         now = time.monotonic()
+        new = seconds.keys() - self.among(list(seconds))
         with self._lock:
-            to_fetch, away, lost = ([ident for ident, due in group.items() if due <= now] for group in self._groups)
-            return Tally(to_fetch, away, lost, self._is_complete)
-
-    def sample(self, count: int) -> list[str]:
-        """Return the ids of at most `count` messages, due or not."""
-        return list(islice(chain(*self._groups), count))
-
-    def add(self, ident: str, seconds: float) -> None:
-        """Note a message that is due in this many seconds. A known one keeps its group, and never becomes due later."""
-        due = time.monotonic() + seconds
-        with self._lock:
-            group = next((each for each in self._groups if ident in each), self._to_fetch)
-            group[ident] = min(due, group.get(ident, due))
+            self._young.update({ident: _Young(now + seconds[ident], self._to_fetch) for ident in new})
+            self._ripen()
 
     def mark_complete(self) -> None:
         """Note that all lacking messages have just been added."""
@@ -61,44 +98,71 @@ class Backlog:
     def mark_arrived(self, ident: str) -> bool:
         """Remove a message that was fetched. Return True if others that were given up are to be fetched again."""
         with self._lock:
-            for group in self._groups:
-                if ident in group and group.pop(ident) <= time.monotonic():
-                    # More may have been held while this host was fetching what was due.
-                    self._is_complete = False
-                    if group and group is not self._to_fetch:
-                        self._move(list(group), self._to_fetch)
-                        return True
-        return False
+            self._ripen()
+            self._young.pop(ident, None)
+            group = next((each for each in self._groups if ident in each), None)
+            if group is None:
+                return False
+            self._is_complete = False  # More may have been held while this host was fetching what was due.
+            group.remove([ident])
+        if not group or group is self._to_fetch:
+            return False
+        self._expect(group)
+        return True
 
-    def mark_away(self, ids: Iterable[str]) -> None:
+    def mark_away(self, ids: Sequence[str]) -> None:
         """Note that no linked member has these messages. Those that are lost stay so."""
-        with self._lock:
-            self._move([ident for ident in ids if ident not in self._lost], self._away)
+        self._move(ids, self._to_fetch, self._away)
 
-    def mark_lost(self, ids: Iterable[str]) -> None:
+    def mark_lost(self, ids: Sequence[str]) -> None:
         """Note that no member has these messages."""
-        with self._lock:
-            self._move(ids, self._lost)
+        self._move(ids, self._to_fetch, self._lost)
+        self._move(ids, self._away, self._lost)
+
+    def is_lost(self, ident: str) -> bool:
+        """Say whether all members have answered that they lack this message."""
+        return ident in self._lost
 
     def expect_away(self) -> None:
         """Count the messages that are away as to be fetched, because a member has linked that may have them."""
-        with self._lock:
-            self._move(list(self._away), self._to_fetch)
+        self._expect(self._away)
 
-    def remove(self, ids: Iterable[str]) -> None:
+    def remove(self, ids: Sequence[str]) -> None:
         """Forget these messages."""
         with self._lock:
             for ident in ids:
-                for group in self._groups:
-                    group.pop(ident, None)
-
-    def retain(self, ids: Container[str]) -> None:
-        """Forget all messages but these."""
-        self.remove([ident for ident in chain(*self._groups) if ident not in ids])
-
-    def _move(self, ids: Iterable[str], target: dict[str, float]) -> None:
-        for ident in ids:
+                self._young.pop(ident, None)
             for group in self._groups:
-                if ident in group:
-                    target[ident] = group.pop(ident)
-                    break
+                group.remove(ids)
+
+    def _due_among(self, ids: Sequence[str]) -> set[str]:
+        return {ident for group in self._groups if group for ident in group.among(ids)}
+
+    def _ripen(self) -> None:
+        now = time.monotonic()
+        due = {ident: young.group for ident, young in self._young.items() if young.due <= now}
+        for group in self._groups:
+            group.add(ident for ident in due if due[ident] is group)
+        for ident in due:
+            del self._young[ident]
+
+    def _expect(self, group: IdSet) -> None:
+        with self._lock:
+            young = list(self._young)
+        self._move(young, group, self._to_fetch)
+        for ids in group.batches(_IDS_AT_ONCE):
+            self._move(ids, group, self._to_fetch)
+
+    def _move(self, ids: Sequence[str], source: IdSet, target: IdSet) -> None:
+        with self._lock:
+            moved = source.among(ids)
+            target.add(moved)
+            source.remove(moved)
+            for ident in self._young.keys() & ids:
+                if self._young[ident].group is source:
+                    self._young[ident] = self._young[ident]._replace(group=target)
+
+
+def count(ids: IdSet) -> Count:
+    """Return the count of these messages."""
+    return Count(len(ids), "".join(ids.after("", 1)))

@@ -3,11 +3,11 @@
 Messages stay out of the Raft log. They travel on a stream of the kind `STREAM`, which carries one request: a list of
 [id, size]. The answer has the chunks of each message in turn, then an empty one; that alone for a message that the
 member lacks. Only the digest in the record makes a copy valid. A request for one byte of a message asks whether the
-member has it.
+member has it. The item `_CHECKSUMS` asks for the checksums of its store; version 0.2 answers it with nothing.
 
-New records are found at the end of the table of expiries, so a round costs what has arrived since the last one. A
-survey reads that table's keys from the beginning: at the start, when a member has linked or was removed, and every few
-minutes.
+A round costs what has changed since the last one, which `Records` finds. A survey compares all records with all files:
+at the start, and then every few minutes. What is still lacking is asked for again after a survey, and when a member has
+linked or was removed.
 """
 
 from __future__ import annotations
@@ -21,35 +21,29 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import BinaryIO, Final
 
+from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import MemberLinks
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import id_at
-from raftcluster.mail.quarantine.backlog import Backlog, Tally
-from raftcluster.mail.quarantine.machine import (
-    EXPIRIES,
-    NAME,
-    STATES,
-    Content,
-    HeldMessage,
-    UnknownMessage,
-    read_message,
-)
+from raftcluster.mail.quarantine.backlog import Backlog, Count, Tally
+from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
+from raftcluster.mail.quarantine.id_set import IdSet
+from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
+from raftcluster.mail.quarantine.records import Records
 from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.sweeper import Sweeper
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
 
 QUARANTINE_RETRY_SECONDS: Final = 2.0
 """After this long, a node asks again for a new message that it has not got."""
 QUARANTINE_SURVEY_SECONDS: Final = 600.0
-"""At this interval a node compares all records with all its files."""
-QUARANTINE_ORPHAN_SECONDS: Final = 3_600.0
-"""A file without a record stays this long, because its capture may still be under way."""
+"""At this interval a node compares all records with all its files. With very many, the interval is longer."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
@@ -67,6 +61,16 @@ _REST_SECONDS: Final = 0.002
 """Between two such reads: checks of mail go first."""
 _GATHER_SECONDS: Final = 0.1
 """Between two rounds, so that a burst of messages shares one stream."""
+_TURN_SECONDS: Final = 1.0
+"""A round deletes for this long and fetches for this long, so that neither keeps new messages waiting."""
+_MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
+"""For this many records, the pause between two surveys grows by its own length, to bound the load."""
+_SURVEYED_AT_ONCE: Final = 1_000
+"""A survey rests after this many records."""
+_CHECKSUMS: Final = "checksums"
+
+OnIds = Callable[[Sequence[str]], None]
+"""A callback that gets the ids of some messages."""
 
 
 class Copies(Background):
@@ -82,10 +86,19 @@ class Copies(Background):
         self._store = store
         self._members = members
         self._streams: set[Stream] = set()
-        self._cursor = b""
-        """The latest expiry of a message that was seen. All have one lifetime, so later captures sort after it."""
-        self._wanted: set[str] = set()
-        """The messages that each round asks for."""
+        self._records = Records(host, self._on_records, self._rest)
+        self._sweeper = Sweeper(host, store, self._rest)
+        self._captured = IdSet()
+        """The messages that this host has captured since the last round."""
+        self._watchers: list[tuple[OnIds, OnIds]] = []
+        self._wanted = IdSet()
+        """The messages to ask for. One leaves when it has arrived, or is due and all linked members have answered."""
+        self._newly_wanted: list[str] = []
+        """The last messages that this round has found lacking. They go before a long backlog."""
+        self._unasked: Iterator[list[str]] | None = None
+        """The rest of `_wanted`, if the last round has not reached its end."""
+        self._is_full = False
+        """True from a copy that the store has refused until a file is deleted or a survey is made."""
         self._backlog = Backlog()
         self._has_counted = False
         """True once all records were read from tables that had caught up with the cluster."""
@@ -94,11 +107,24 @@ class Copies(Background):
         """The linked members at the beginning of the last round."""
         self._known_members: Mapping[str, int] = {}
         """All members at the beginning of the last round."""
-        self._orphans: dict[str, float] = {}
-        """Id -> the monotonic time at which its file was first found without a record."""
         self.trouble = ""
         """The reason why the store has refused the last copy."""
-        host.on_apply(NAME, lambda index: self.wake())
+        host.on_apply(NAME, self._on_apply)
+
+    def watch(self, on_stored: OnIds, on_gone: OnIds) -> None:
+        """Report the messages that get both a record and a file here, and those whose record goes.
+
+        Call this before `start`. The callbacks run on the thread of the copies.
+        """
+        self._watchers.append((on_stored, on_gone))
+
+    @contextmanager
+    def capturing(self, ident: str) -> Iterator[None]:
+        """Keep a message's file from being deleted while the `with` block writes and captures it."""
+        with self._sweeper.capturing(ident):
+            yield
+        self._captured.add([ident])
+        self.wake()
 
     def close(self) -> None:
         """End the transfers and the thread. Idempotent."""
@@ -141,6 +167,8 @@ class Copies(Background):
                         while left > 0 and (chunk := file.read(min(left, _CHUNK_BYTES))):
                             stream.send(chunk)
                             left -= len(chunk)
+                case str() if item == _CHECKSUMS:
+                    stream.send(self._store.checksums())
             stream.send(b"")
 
     def tally(self) -> Tally:
@@ -148,7 +176,7 @@ class Copies(Background):
         has_new_link = self._has_new_link(self.processes())
         tally = self._backlog.tally()
         if has_new_link:  # That member may be ready before the next round has asked it.
-            return tally._replace(to_fetch=tally.to_fetch + tally.away, away=[])
+            return tally._replace(to_fetch=tally.to_fetch.plus(tally.away), away=Count())
         return tally
 
     def processes(self) -> dict[str, str]:
@@ -161,13 +189,24 @@ class Copies(Background):
         return {peer: str(each.get(INSTANCE)) for peer, each in hellos.items() if STREAM in each.get("streams", ())}
 
     def recorded(self, ids: Sequence[str]) -> list[str]:
-        """Return those of these messages that are still held. Raises `Unavailable`."""
-        return [each.reference for batch in self._batches(ids) for each in self._contents(batch)]
+        """Return those of these messages that had a record in the last round."""
+        return self._records.ids.among(ids)
 
-    def held_by(self, peer: str, ids: Sequence[str]) -> set[str]:
+    def held_by(self, peer: str, ids: Sequence[str]) -> list[str]:
         """Ask a member which of these messages it has a file of. Raises the errors of a stream."""
-        with self._request(peer, [(ident, 1) for ident in ids]) as stream:
-            return {ident for ident in ids if _receive(stream, 1)}
+        with self._request(peer, [[ident, 1] for ident in ids]) as stream:
+            return [ident for ident in ids if _receive(stream, 1)]
+
+    def equal_groups(self, peer: str) -> set[int]:
+        """Return the groups of ids in which a member has the same files as this host. Raises the errors of a stream."""
+        ours = self._store.checksums()
+        with self._request(peer, [_CHECKSUMS]) as stream:
+            theirs = _receive(stream, CHECKSUMS_BYTES)
+        return set(equal_groups(ours, theirs)) if len(theirs) == CHECKSUMS_BYTES else set()
+
+    def _on_apply(self, index: int) -> None:
+        self._records.note_change()
+        self.wake()
 
     def _run(self) -> None:
         while not self._closed.wait(_GATHER_SECONDS):
@@ -181,20 +220,54 @@ class Copies(Background):
                 self._wake.wait(QUARANTINE_RETRY_SECONDS)
 
     def _round(self) -> None:
+        while self._store.read_more():
+            self._rest(0)
+        self._follow_records()
         if not self._has_counted:
             self._count()
         self._follow_members()
         if time.monotonic() >= self._next_survey:
-            self._next_survey = time.monotonic() + QUARANTINE_SURVEY_SECONDS
-            try:
-                self._survey()
-            except RaftclusterError:
-                self._next_survey = 0.0
-                raise
-        else:
-            self._find_lacking(self._cursor)
-            self._forget_settled()
-            self._fetch()
+            self._survey()
+            pauses = 1 + len(self._records.ids) // _MESSAGES_PER_SURVEY_PAUSE
+            self._next_survey = time.monotonic() + QUARANTINE_SURVEY_SECONDS * pauses
+        with suppress(RaftclusterError):  # If nothing can be deleted, as without a quorum, copies are still made.
+            self._sweeper.hasten_expiry()
+            if self._sweeper.delete_gone(_TURN_SECONDS):
+                self._is_full = False
+                self.wake()
+        self._forget_settled()
+        self._fetch()
+
+    def _follow_records(self) -> None:
+        for ids in self._captured.batches(_ROWS):  # Their records may go again before a round has seen them.
+            self._records.ids.add(ids)
+            self._captured.remove(ids)
+            self._note_stored(ids)
+        self._records.follow()
+        if self._has_counted:
+            self._backlog.mark_complete()
+
+    def _on_records(self, come: Sequence[str], gone: Sequence[str]) -> None:
+        self._note_stored([ident for ident in come if self._store.has_noted(ident)])
+        self._note_lacking([ident for ident in come if not self._store.has_noted(ident)])
+        self._wanted.remove(gone)
+        self._backlog.remove(gone)
+        self._sweeper.note_gone(gone)
+        for _, on_gone in self._watchers:
+            on_gone(gone)
+
+    def _note_stored(self, ids: Sequence[str]) -> None:
+        for on_stored, _ in self._watchers:
+            on_stored(ids)
+
+    def _note_lacking(self, ids: Sequence[str]) -> None:
+        for batch in self._batches(ids):
+            ages = self._host.query(NAME, partial(_read_ages, batch))
+            # What was held before this host has counted is due at once, however young it is.
+            grace = limits.QUARANTINE_COPY_SECONDS
+            self._backlog.add({ident: grace - age if self._has_counted else 0.0 for ident, age in ages.items()})
+            self._wanted.add(ages)
+            self._newly_wanted = list(ages)
 
     def _count(self) -> None:
         """Find all that this host lacks at its start. An emptied host's tables show nothing before they catch up."""
@@ -204,103 +277,108 @@ class Copies(Background):
             )
         except Unavailable:  # Without a quorum nothing is counted, but copies are still made.
             return
-        self._find_lacking(b"")
+        self._records.compare_all()
         self._has_counted = True
+        self._backlog.mark_complete()
         self._next_survey = 0.0
 
     def _follow_members(self) -> None:
-        """Have a survey made if a member has linked or was removed, since that changes where messages can be."""
+        """Ask for the backlog again if a member has linked or was removed, since that changes where messages can be."""
         members = self._members()
         processes = self.processes()
         if self._has_new_link(processes):
             self._backlog.expect_away()
-            self._next_survey = 0.0
-        if self._known_members.keys() - members.keys():
-            self._next_survey = 0.0
+            self._want_backlog()
+        elif self._known_members.keys() - members.keys():
+            self._want_backlog()
         self._known_members = members
         self._known_processes = processes
 
     def _has_new_link(self, processes: dict[str, str]) -> bool:
         return bool(processes.items() - self._known_processes.items())
 
+    def _want_backlog(self) -> None:
+        for ids in self._backlog.batches(_SURVEYED_AT_ONCE):
+            self._wanted.add(ids)
+        self._unasked = None
+
     def _survey(self) -> None:
         """Compare all records with all files."""
-        files = self._store.ids()
-        recorded = self._find_lacking(b"")
-        self._backlog.retain(self._wanted & recorded)
-        with suppress(Unavailable):  # Without a quorum nothing is deleted, but copies are still made.
-            self._sweep([ident for ident in files if ident not in recorded])
-        if self._fetch():
-            if self._wanted and self.sources():
-                log.warning("%d held messages are on no member that is linked", len(self._wanted))
-            self._wanted.clear()  # There may be 100,000 after a restore: they wait for the next survey.
-            self.trouble = ""
-
-    def _find_lacking(self, start: bytes) -> set[str]:
-        """Add to `_wanted` and the backlog what is recorded from the expiry `start` on and not stored.
-
-        Return the ids of all those records.
-        """
-        recorded: set[str] = set()
-        while True:
-            keys = self._host.query(NAME, partial(_read_expiries, start))
-            expiries = {key[NUMBER.size :].hex(): key[: NUMBER.size] for key in keys}
-            lacking = {ident for ident in expiries if ident not in self._store}
-            ages = self._host.query(NAME, partial(_read_ages, lacking)) if lacking else {}
-            for ident, age in ages.items():
-                # What was held before this host has counted is due at once, however young it is.
-                self._backlog.add(ident, limits.QUARANTINE_COPY_SECONDS - age if self._has_counted else 0.0)
-            self._wanted.update(ages)
-            self._cursor = max(
-                [self._cursor, *(expiries[ident] for ident in expiries if ident in ages or ident not in lacking)]
-            )
-            recorded.update(expiries)
-            if len(keys) < _ROWS:
-                if self._has_counted:
-                    self._backlog.mark_complete()
-                return recorded
-            start = keys[-1] + b"\0"
+        self._records.note_change()
+        unrecorded = IdSet()
+        with closing(self._store.walk()) as parts:
+            for ids in parts:
+                unrecorded.add([ident for ident in ids if ident not in self._records.ids])
+                self._rest()
+        for ids in self._records.ids.batches(_SURVEYED_AT_ONCE):
+            lacking = [ident for ident in ids if not self._store.has_noted(ident)]
+            self._note_lacking(sorted({*lacking} - self._backlog.among(lacking)))
             self._rest()
+        with suppress(RaftclusterError):  # The next survey tries again.
+            self._sweeper.delete_orphans(unrecorded)
+        self._want_backlog()
+        self._is_full = False
 
     def _forget_settled(self) -> None:
-        """End an alarm soon after its messages were discarded. This reads a sample; a survey reads the rest."""
-        while (ids := self._backlog.sample(_ROWS)) and len(self._still_lacking(ids)) < len(ids):
+        """End an alarm soon after its messages have come another way. This reads a sample; a survey reads the rest."""
+        for ids in self._backlog.batches(_ROWS):
+            if not any(map(self._store.has_noted, ids)) or len(self._still_lacking(ids)) == len(ids):
+                return
             self._rest()
 
     def _still_lacking(self, ids: Sequence[str]) -> list[Content]:
         """Return the records of those messages that are held and not stored, and forget the others."""
-        contents = self._contents(ident for ident in ids if ident not in self._store)
-        settled = {*ids} - {each.reference for each in contents}
-        self._wanted -= settled
+        stored = {ident for ident in ids if ident in self._store}
+        contents = self._contents(ident for ident in ids if ident not in stored)
+        settled = list({*ids} - {each.reference for each in contents})
+        self._wanted.remove(settled)
         self._backlog.remove(settled)
+        self._note_stored(list(stored))
         return contents
 
-    def _fetch(self) -> bool:
-        """Ask the members for the messages in `_wanted`, newest first.
-
-        Returns True if all members have answered, and the store has taken what they had.
-        """
+    def _fetch(self) -> None:
+        """Ask the members for the messages in `_wanted`, newest first. The next round goes on where this one ends."""
+        end = time.monotonic() + _TURN_SECONDS
         failed: set[str] = set()
-        for ids in self._batches(sorted(self._wanted, reverse=True)):
-            contents = self._still_lacking(ids)
-            linked = self.processes()
-            sources = self.sources()
-            for peer in sources:
-                if peer not in failed and (asked := [each for each in contents if each.reference in self._wanted]):
-                    for ident, message in self._download(peer, asked, partial(failed.add, peer)):
-                        try:
-                            self._put(ident, message)
-                        except RaftclusterError:
-                            self._wanted.clear()  # The next survey tries again.
-                            return False
-                        self._note_arrival(ident)
-            failed.update(peer for peer, _ in linked.items() ^ self.processes().items())  # It may not have been asked.
-            if not failed:
-                self._note_absence([ident for ident in ids if ident in self._wanted], linked)
-        return not failed
+        if self._is_full or self._unasked is not None:
+            self._fetch_batch(self._newly_wanted, failed)
+        self._newly_wanted = []
+        if not self._wanted:
+            self.trouble = ""
+            self._is_full = False
+        if self._unasked is None:
+            self._unasked = self._wanted.batches(_ROWS)
+        while not self._is_full and (ids := next(self._unasked, None)):
+            self._fetch_batch(ids, failed)
+            if time.monotonic() >= end:
+                self.wake()
+                return
+            self._rest()
+        self._unasked = None
+
+    def _fetch_batch(self, ids: Sequence[str], failed: set[str]) -> None:
+        """Ask the members for these messages, except the `failed` ones, to which those are added that do not answer."""
+        lacking = {each.reference: each for each in self._still_lacking(ids)}
+        due = self._backlog.due_among(ids)
+        linked = self.processes()
+        for peer in self.sources():
+            if peer not in failed and lacking:
+                for ident, message in self._download(peer, list(lacking.values()), partial(failed.add, peer)):
+                    try:
+                        self._put(ident, message)
+                    except RaftclusterError:
+                        self._is_full = True
+                        return
+                    del lacking[ident]
+                    self._note_arrival(ident)
+        failed.update(peer for peer, _ in linked.items() ^ self.processes().items())  # It may not have been asked.
+        if not failed:
+            self._note_absence(list(lacking), linked)
+            self._wanted.remove(due)
 
     def _note_arrival(self, ident: str) -> None:
-        self._wanted.discard(ident)
+        self._wanted.remove([ident])
+        self._note_stored([ident])
         if self._backlog.mark_arrived(ident):
             self._next_survey = 0.0
         self.wake()  # The next round finds what was held in the meantime.
@@ -316,29 +394,17 @@ class Copies(Background):
             # A new host waits for the absent member, which may have all earlier mail. The other hosts stay ready when
             # a member dies with a message that it has just taken.
             joined = id_at(members[self._host.id])
-            self._backlog.mark_away(ident for ident in ids if ident > joined)
-
-    def _sweep(self, ids: Sequence[str]) -> None:
-        """Delete those of these files that have been without a record for long enough."""
-        orphans, grace = {}, QUARANTINE_ORPHAN_SECONDS
-        for batch in self._batches(ids):
-            written_before = time.time() - grace
-            read, deadline = partial(_read_unrecorded, batch), QUARANTINE_RETRY_SECONDS
-            for ident in self._host.query(NAME, read, consistency="linearizable", deadline=deadline):
-                orphans[ident] = self._orphans.get(ident, time.monotonic())
-                if time.monotonic() - orphans[ident] >= grace:
-                    self._store.remove(ident, written_before=written_before)
-        self._orphans = orphans
+            self._backlog.mark_away([ident for ident in ids if ident > joined])
 
     @contextmanager
-    def _request(self, peer: str, sizes: Sequence[tuple[str, int]]) -> Iterator[Stream]:
-        """Ask a member for this many bytes of each message, and give the stream that has the answer."""
+    def _request(self, peer: str, items: Sequence[Value]) -> Iterator[Stream]:
+        """Send a member a request with these items, and give the stream that has the answer."""
         self._rest(0)
         with closing(self._links.open_stream(peer, STREAM)) as stream:
             self._streams.add(stream)
             try:
                 self._rest(0)
-                stream.send([[ident, size] for ident, size in sizes])
+                stream.send(list(items))
                 yield stream
             finally:
                 self._streams.discard(stream)
@@ -348,7 +414,7 @@ class Copies(Background):
     ) -> Iterator[tuple[str, bytes]]:
         """Id and bytes of those messages of which the member has an intact copy."""
         try:
-            with self._request(peer, [(each.reference, each.size) for each in contents]) as stream:
+            with self._request(peer, [[each.reference, each.size] for each in contents]) as stream:
                 for content in contents:
                     message = _receive(stream, content.size)
                     if _is_intact(content, message):
@@ -379,14 +445,6 @@ class Copies(Background):
     def _rest(self, seconds: float = _REST_SECONDS) -> None:
         if self._closed.wait(seconds):
             raise Unavailable("the node is closed", subject=self._host.name)
-
-
-def _read_expiries(start: bytes, tables: ReadTables, now: int) -> list[bytes]:
-    return [key for key, _ in tables.scan(EXPIRIES, start, limit=_ROWS)]
-
-
-def _read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
-    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
 
 
 def _read_messages(ids: Iterable[str], tables: ReadTables, now: int) -> list[HeldMessage]:

@@ -12,6 +12,8 @@ import re
 import smtplib
 import sys
 import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -26,10 +28,11 @@ from raftcluster.mail.quarantine.api import Quarantine, cut
 from raftcluster.mail.quarantine.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.headers import read_headers
 from raftcluster.mail.quarantine.machine import QuarantineFull, UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
-from raftcluster.mail.quarantine.store import FINGERPRINT_DIGITS, MessageStore
+from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
@@ -98,19 +101,19 @@ class HeldMail:
         digest, headers = hashlib.sha256(message).digest(), read_headers(message)
         first = {name.lower(): value for name, value in reversed(headers)}
         try:
-            ident = self._put(envelope, digest, message)
-            try:
-                self._quarantine.show(ident)  # A capture under this node's former name would be another command.
-            except UnknownMessage:
-                self._quarantine.capture(
-                    envelope,
-                    digest=digest,
-                    size=len(message),
-                    reference=ident,
-                    reason=cut(first.get("subject", "")),
-                    id=ident,
-                    deadline=QUARANTINE_CAPTURE_SECONDS,
-                )
+            with self._stored(envelope, digest, message) as ident:
+                try:
+                    self._quarantine.show(ident)  # A capture under this node's former name would be another command.
+                except UnknownMessage:
+                    self._quarantine.capture(
+                        envelope,
+                        digest=digest,
+                        size=len(message),
+                        reference=ident,
+                        reason=cut(first.get("subject", "")),
+                        id=ident,
+                        deadline=QUARANTINE_CAPTURE_SECONDS,
+                    )
         except QuarantineFull as error:
             self._full = f"marked mail waits in Postfix's queue: {error}"
             raise
@@ -127,17 +130,17 @@ class HeldMail:
                 "release": sockets.text(self._release),
                 "size": self.store.size,
                 "limit": self.store.limit,
-                "to_fetch": len(tally.to_fetch) if tally.to_fetch or tally.is_complete else None,
-                "missing": len(tally.away) + len(tally.lost),
-                "only_here": len(self._only_copies.ids),
+                "to_fetch": tally.to_fetch.number if tally.to_fetch.number or tally.is_complete else None,
+                "missing": tally.away.number + tally.lost.number,
+                "only_here": self._only_copies.count().number,
             }
         }
 
     def unready_reason(self) -> str | None:
         """Return why this host is not ready, or None if it has the held messages. The text is public. Never waits."""
         tally = self.copies.tally()
-        if tally.to_fetch:
-            return f"held messages left to fetch: {len(tally.to_fetch)}"
+        if tally.to_fetch.number:
+            return f"held messages left to fetch: {tally.to_fetch.number}"
         return None if tally.is_complete else "the held messages are not counted yet"
 
     def troubles(self) -> dict[str, str]:
@@ -160,21 +163,25 @@ class HeldMail:
             ),
             ("on no linked member", tally.away, "start the members that are down"),
             ("on no member", tally.lost, "start the host that took them with --quarantine, or else discard them"),
-            ("on this host only", self._only_copies.ids, "keep its disk, and run another member with --quarantine"),
+            ("on this host only", self._only_copies.count(), "keep its disk, and run another member with --quarantine"),
         )
         return "; ".join(
-            f"held messages {state}: {len(ids)}, such as {min(ids)} ({remedy})"
-            for state, ids, remedy in findings
-            if ids
+            f"held messages {state}: {count.number}, such as {count.example} ({remedy})"
+            for state, count, remedy in findings
+            if count.number
         )
 
-    def _put(self, envelope: Envelope, digest: bytes, message: bytes) -> str:
+    @contextmanager
+    def _stored(self, envelope: Envelope, digest: bytes, message: bytes) -> Iterator[str]:
+        """Write a message and give its id. The file is not deleted while the `with` block captures it."""
         *sender, recipients = envelope.values()
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
-        with self._naming:  # A retry can overtake the first attempt.
-            ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
-            self.store.put(ident, message)
-        return ident
+        with ExitStack() as protection:
+            with self._naming:  # A retry can overtake the first attempt.
+                ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
+                protection.enter_context(self.copies.capturing(ident))
+                self.store.put(ident, message)
+            yield ident
 
     def _report(self, ident: str, envelope: Envelope, headers: dict[str, str]) -> None:
         received = _CLIENT.match(headers.get("received", ""))

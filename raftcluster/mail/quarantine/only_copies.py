@@ -2,20 +2,24 @@
 
 The hosts that lack a message cannot be left to report it, since they may run no quarantine. So this host asks the
 members for each of its messages until one has it. That answer holds while the member is down, and ends when it is
-removed or runs as a new process, which may have an empty disk.
+removed or runs as a new process, which may have an empty disk. Where many messages are in question, checksums of both
+stores answer for most of them at once.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.background import Background
 from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.backlog import Count, count
 from raftcluster.mail.quarantine.copies import Copies, ReadMembers
+from raftcluster.mail.quarantine.file_sizes import group_of
+from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.store import MessageStore
 
 QUARANTINE_SEARCH_SECONDS: Final = 5.0
@@ -25,13 +29,13 @@ QUARANTINE_SEARCH_SECONDS: Final = 5.0
 log = logging.getLogger("raftcluster.quarantine")
 
 _ASKED_AT_ONCE: Final = 1_000
-"""This many messages are named in one request."""
+"""This many messages are named in one request. For more than that, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
-"""For this many messages without a copy, the pause between searches grows by its own length, to bound the load."""
+"""For this many messages without a copy, the pause between two questions about them grows by that between searches."""
 
 
 class OnlyCopies(Background):
-    """Finds the messages of which no other member is known to have a copy. Thread: its own; any may read `ids`."""
+    """Finds the messages of which no other member is known to have a copy. Thread: its own; any may call `count`."""
 
     def __init__(self, node_id: str, members: ReadMembers, store: MessageStore, copies: Copies) -> None:
         super().__init__("only-copies")
@@ -39,49 +43,85 @@ class OnlyCopies(Background):
         self._members = members
         self._store = store
         self._copies = copies
-        self._held_by: dict[tuple[str, str], set[str]] = {}
+        self._unasked = IdSet()
+        """The messages that this host has got since the last search."""
+        self._held_by: dict[tuple[str, str], IdSet] = {}
         """The messages that a member was found to have, by the member's id and process."""
-        self._since: dict[str, float] = {}
-        """The monotonic time at which a message was first found without a copy, by its id."""
-        self.ids: list[str] = []
-        """The messages that have been without a copy for too long, oldest first."""
+        self._waiting: list[tuple[float, IdSet]] = []
+        """The messages without a copy, by the monotonic time at which they were first found so."""
+        self._alone = IdSet()
+        """The messages that have been without a copy for too long."""
+        self._next_question = 0.0
+        """The monotonic time at which the members are asked about `_alone` again."""
+        self._known_sources: Mapping[str, str] = {}
+        self._has_others = False
+        copies.watch(self._unasked.add, self._forget)
+
+    def count(self) -> Count:
+        """Return the messages that have been without a copy for too long. Never waits."""
+        return count(self._alone) if self._has_others else Count()
+
+    def _forget(self, ids: Sequence[str]) -> None:
+        """Forget messages whose record has gone. Thread: that of the copies."""
+        for group in (self._unasked, self._alone, *self._held_by.copy().values()):
+            group.remove(ids)
 
     def _run(self) -> None:
-        while not self._closed.wait(QUARANTINE_SEARCH_SECONDS * (1 + len(self._since) // _MESSAGES_PER_PAUSE)):
+        while not self._closed.wait(QUARANTINE_SEARCH_SECONDS):
             try:
-                found = self._search()
+                self._search()
             except RaftclusterError as error:
                 log.debug("the search for messages without a copy has to wait: %s", error)
-                continue
-            now = time.monotonic()
-            self._since = {ident: self._since.get(ident, now) for ident in found}
-            self.ids = [ident for ident in found if now - self._since[ident] >= limits.QUARANTINE_COPY_SECONDS]
 
-    def _search(self) -> list[str]:
-        """Return the held messages that are here and, as far as is known, on no other member."""
+    def _search(self) -> None:
+        """Ask the members for the held messages that are here and, as far as is known, on no other member."""
         others = self._members().keys() - {self._node_id}
+        self._has_others = bool(others)
         if not others:
-            return []
-        stored = set(self._store.ids())
+            return
+        now = time.monotonic()
         processes = self._copies.processes()
-        self._held_by = {
-            (peer, process): ids & stored
-            for (peer, process), ids in self._held_by.items()
-            if peer in others and processes.get(peer, process) == process
-        }
-        unknown = self._copies.recorded(sorted(stored.difference(*self._held_by.values())))
-        for peer, process in self._copies.sources().items():
-            held = self._held_by.setdefault((peer, process), set())
-            held |= self._ask(peer, unknown)
-            unknown = [ident for ident in unknown if ident not in held]
-        return unknown
+        for peer, process in list(self._held_by):
+            if peer not in others or processes.get(peer, process) != process:
+                self._waiting.append((now, self._held_by.pop((peer, process))))
+        self._waiting.append((now, _move(self._unasked, IdSet())))
+        sources = self._copies.sources()
+        for since, group in self._waiting:
+            self._ask_all(sources, group)
+            if now - since >= limits.QUARANTINE_COPY_SECONDS:
+                _move(group, self._alone)
+        self._waiting = [(since, group) for since, group in self._waiting if group]
+        if now >= self._next_question or sources != self._known_sources:
+            self._ask_all(sources, self._alone)
+            pause = QUARANTINE_SEARCH_SECONDS * (len(self._alone) // _MESSAGES_PER_PAUSE)
+            self._next_question = time.monotonic() + pause
+            self._known_sources = sources
 
-    def _ask(self, peer: str, ids: Sequence[str]) -> set[str]:
-        """Return those of these messages that the member has said it has."""
-        held: set[str] = set()
-        try:
-            for start in range(0, len(ids), _ASKED_AT_ONCE):
-                held |= self._copies.held_by(peer, ids[start : start + _ASKED_AT_ONCE])
-        except RaftclusterError as error:
-            log.debug("a member has not said which messages it has: %s", error)
-        return held
+    def _ask_all(self, sources: Mapping[str, str], group: IdSet) -> None:
+        """Remove the messages from `group` that another member has, or that this host no longer holds."""
+        for peer, process in sources.items():
+            try:
+                self._ask(peer, group, self._held_by.setdefault((peer, process), IdSet()))
+            except RaftclusterError as error:
+                log.debug("a member has not said which messages it has: %s", error)
+        for ids in group.batches(_ASKED_AT_ONCE):
+            group.remove({*ids} - {*filter(self._store.has_noted, self._copies.recorded(ids))})
+
+    def _ask(self, peer: str, group: IdSet, held: IdSet) -> None:
+        """Move the messages that a member has from `group` to `held`."""
+        equal = self._copies.equal_groups(peer) if len(group) > _ASKED_AT_ONCE else set()
+        for ids in group.batches(_ASKED_AT_ONCE) if equal else ():
+            found = [ident for ident in ids if group_of(ident) in equal]
+            held.add(found)
+            group.remove(found)
+        for ids in group.batches(_ASKED_AT_ONCE):
+            found = self._copies.held_by(peer, ids)
+            held.add(found)
+            group.remove(found)
+
+
+def _move(source: IdSet, target: IdSet) -> IdSet:
+    for ids in source.batches(_ASKED_AT_ONCE):
+        target.add(ids)
+        source.remove(ids)
+    return target

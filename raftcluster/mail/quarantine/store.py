@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import threading
+from collections.abc import Generator, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.limits import MIB
+from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, group_of
 from raftcluster.mail.quarantine.machine import QuarantineFull
 from raftcluster.storage.directory import open_file, refusals, replace_file, sync_directory
 
@@ -18,40 +22,74 @@ QUARANTINE_RESERVE_BYTES: Final = 256 * MIB
 """This much of the disk stays free, because spam must not stop the Raft log."""
 
 
-FINGERPRINT_DIGITS: Final = 20
-"""An id ends with this many digits of a hash of envelope and message. The time comes before them."""
 _ID: Final = re.compile(r"[0-9a-f]{32}")
+_NAMES_AT_ONCE: Final = 5_000
+"""This many names of the folder are read in one step."""
 
 
 class MessageStore:
-    """A folder of messages with a size limit, from which nothing is evicted.
+    """A folder of messages with a size limit.
 
-    Any thread may call the methods. Only `put` and `remove` wait for each other.
+    A large folder takes seconds to read, for which the node's start must not wait. So it is read in steps, and a method
+    that needs all names reads the rest first. Any thread may call the methods.
     """
 
     def __init__(self, folder: Path, limit: int) -> None:
-        """Create the folder, or read its names. Raises the errors of the storage."""
-        self.folder, self.limit = folder, limit
+        """Create the folder, or begin to read its names. Raises the errors of the storage."""
+        self.folder = folder
+        self.limit = limit
         self._writing = threading.Lock()
+        """This is held while a file changes."""
+        self._noting = threading.Lock()
+        """This is held while `_files` is used, so that no reader waits for a write to the disk."""
+        self._files = FileSizes()
+        self._unread: Iterator[os.DirEntry[str]] | None = None
+        self._is_read = False
         with refusals(folder):
             folder.mkdir(mode=0o700, exist_ok=True)
             sync_directory(folder.parent)
-            for unfinished in folder.glob(".*.new"):
-                unfinished.unlink()
-            self._sizes = {each.name: each.stat().st_size for each in folder.iterdir() if _ID.fullmatch(each.name)}
-        self._by_fingerprint = {ident[-FINGERPRINT_DIGITS:]: ident for ident in self._sizes}
-        self.size = sum(self._sizes.values())
+        self.read_more()
+
+    @property
+    def size(self) -> int:
+        """The bytes of all messages, as far as the folder is read. This never waits."""
+        return self._files.total
+
+    def read_more(self) -> bool:
+        """Read the next names of the folder, and return True if more are left. Raises the errors of the storage."""
+        if self._is_read:
+            return False
+        with self._noting, refusals(self.folder):
+            if not self._is_read:
+                self._read_step()
+            return not self._is_read
 
     def __contains__(self, ident: str) -> bool:
-        return ident in self._sizes and (self.folder / ident).exists()
+        return self.has_noted(ident) and (self.folder / ident).exists()
+
+    def has_noted(self, ident: str) -> bool:
+        """Say whether a message is stored, without asking the disk. A file that was deleted by hand may still count."""
+        self._read_all()
+        with self._noting:
+            return self._files.get(ident) is not None
 
     def ids(self) -> list[str]:
-        """The ids of all messages, oldest first."""
-        return sorted(self._sizes)
+        """Return the ids of all messages, oldest first. A million take more than 100 MB."""
+        self._read_all()
+        with self._noting:
+            return sorted(ident for group in range(GROUPS) for ident in self._files.ids(group))
 
     def find(self, fingerprint: str) -> str | None:
-        """The id that ends with `fingerprint`."""
-        return self._by_fingerprint.get(fingerprint)
+        """Return the id that ends with `fingerprint`, or None."""
+        self._read_all()
+        with self._noting:
+            return self._files.find(fingerprint)
+
+    def checksums(self) -> bytes:
+        """Return the checksums by which another member finds out in which groups it has the same messages."""
+        self._read_all()
+        with self._noting:
+            return self._files.checksums()
 
     def open(self, ident: str) -> BinaryIO:
         """Open a message for reading. Raises `OSError`, and `Rejected` for what is no id."""
@@ -60,8 +98,9 @@ class MessageStore:
     def put(self, ident: str, message: bytes) -> None:
         """Write a message durably. Raises `QuarantineFull` and the errors of the storage."""
         path = self._path(ident)
+        self._read_all()
         with self._writing, refusals(path):
-            growth = len(message) - self._sizes.get(ident, 0)
+            growth = len(message) - (self._files.get(ident) or 0)
             if growth > 0 and self.size + growth > self.limit:
                 text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
                 raise QuarantineFull(text, subject="quarantine", remedy="discard messages, or raise --quarantine-size")
@@ -70,20 +109,74 @@ class MessageStore:
                 text = f"the quarantine leaves the disk's last {free} bytes to the node"
                 raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
             replace_file(path, message)
-            self._sizes[ident], self._by_fingerprint[ident[-FINGERPRINT_DIGITS:]] = len(message), ident
-            self.size += growth
+            self._note(ident, len(message))
 
     def remove(self, ident: str, *, written_before: float) -> None:
         """Delete a message, unless a retry has written it since that time: its record may then be on its way."""
         path = self._path(ident)
+        self._read_all()
         with self._writing, refusals(path):
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime >= written_before:
                     return
                 path.unlink()
-            self.size -= self._sizes.pop(ident, 0)
-            if self.find(ident[-FINGERPRINT_DIGITS:]) == ident:
-                del self._by_fingerprint[ident[-FINGERPRINT_DIGITS:]]
+            self._note(ident, None)
+
+    def walk(self) -> Generator[list[str], None, None]:
+        """Yield the ids of all files in the folder, in parts, and note the files that were added or deleted by hand.
+
+        Raises the errors of the storage.
+        """
+        self._read_all()
+        seen = [0] * GROUPS
+        with refusals(self.folder), os.scandir(self.folder) as entries:
+            while names := [each.name for each in islice(entries, _NAMES_AT_ONCE)]:
+                ids = list(filter(_ID.fullmatch, names))
+                for ident in ids:
+                    seen[group_of(ident)] += 1
+                    if not self.has_noted(ident):
+                        self._look_at(ident)
+                yield ids
+        for group, count in enumerate(seen):
+            if count != self._files.count_in(group):
+                for ident in self._files.ids(group):
+                    self._look_at(ident)
+                yield []
+
+    def _read_all(self) -> None:
+        while self.read_more():
+            pass
+
+    def _read_step(self) -> None:
+        try:
+            if self._unread is None:
+                self._unread = _entries(self.folder)
+            entries = list(islice(self._unread, _NAMES_AT_ONCE))
+            for entry in entries:
+                with suppress(FileNotFoundError):
+                    if _ID.fullmatch(entry.name):
+                        self._files.add(entry.name, entry.stat().st_size)
+                    elif entry.name.startswith(".") and entry.name.endswith(".new"):
+                        Path(entry).unlink()
+        except OSError:
+            self._files = FileSizes()  # The next step begins anew.
+            self._unread = None
+            raise
+        self._is_read = len(entries) < _NAMES_AT_ONCE
+
+    def _look_at(self, ident: str) -> None:
+        path = self._path(ident)
+        with self._writing, refusals(path):
+            try:
+                self._note(ident, path.stat().st_size)
+            except FileNotFoundError:
+                self._note(ident, None)
+
+    def _note(self, ident: str, size: int | None) -> None:
+        with self._noting:
+            self._files.remove(ident)
+            if size is not None:
+                self._files.add(ident, size)
 
     def _path(self, ident: str) -> Path:
         if not _ID.fullmatch(ident):
@@ -93,3 +186,9 @@ class MessageStore:
                 remedy="use a node of that program",
             )
         return self.folder / ident
+
+
+def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:
+    """Yield the entries of a folder. Unlike `os.scandir` itself, this may be dropped before its end."""
+    with os.scandir(folder) as entries:
+        yield from entries

@@ -15,7 +15,7 @@ import pytest
 import raftcluster
 from raftcluster import Node, NodeHealth, Unavailable
 from raftcluster.internal import limits
-from raftcluster.mail.quarantine import copies, only_copies
+from raftcluster.mail.quarantine import copies, only_copies, records, sweeper
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.copies import STREAM
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -36,6 +36,9 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
     monkeypatch.setattr(copies, "QUARANTINE_RETRY_SECONDS", 0.05)
     monkeypatch.setattr(only_copies, "QUARANTINE_SEARCH_SECONDS", 0.05)
     monkeypatch.setattr(copies, "_ROWS", 3)
+    monkeypatch.setattr(sweeper, "_QUORUM_SECONDS", 0.1)
+    monkeypatch.setattr(records, "_IDS", 3)
+    monkeypatch.setattr(records, "_LIKELY_IDS", 2)
     with Cluster(tmp_path, 3, **OPTION) as three:
         yield three
 
@@ -186,14 +189,73 @@ def test_a_round_reads_only_new_records_and_none_of_an_embedding_program(
     assert ids[-1] in asked and not asked & {*ids[:5]}
 
 
-def test_a_file_is_deleted_only_after_the_cluster_has_had_no_record_for_a_while(
+def files(node: Node) -> list[str]:
+    return sorted(os.listdir(store(node).folder))
+
+
+def capture(node: Node, ident: str, lifetime: float) -> str:
+    """Hold a message as `hold` does, but with this id and lifetime."""
+    assert node.keeper is not None
+    with node.keeper.copies.capturing(ident):
+        store(node).put(ident, b"x")
+        about: dict[str, Any] = {"digest": hashlib.sha256(b"x").digest(), "size": 1, "reference": ident}
+        return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
+
+
+def test_any_id_with_any_lifetime_is_copied_and_its_files_go_with_its_record(cluster: Cluster) -> None:
+    ids = [capture(cluster[0], f"{number:02}" * 16, 86_400 * number) for number in range(10, 90, 10)]
+    wait_for_copies(cluster, *ids)
+    cluster[1].quarantine.discard(ids.pop(4))
+    ids.append(capture(cluster[1], "45" * 16, 86_400 * 35))  # It is in the middle by its id and by its expiry.
+    wait_for_copies(cluster, *ids)
+    capture(cluster[2], "35" * 16, 1.0)
+    wait_for_copies(cluster, *ids)
+    assert [files(node) for node in cluster] == [sorted(ids)] * 3
+    assert [store(node).size for node in cluster] == [len(ids)] * 3
+
+    cluster.stop(2)
+    cluster[0].quarantine.discard(ids.pop())
+    cluster.start(2)
+    wait_for_copies(cluster, *ids)
+
+
+def test_a_file_stays_while_its_capture_is_repeated(cluster: Cluster) -> None:
+    keeper = cluster[0].keeper
+    assert keeper is not None
+    repeated = hold(cluster[0], "repeated")
+    failed = hold(cluster[0], "failed")
+    other = hold(cluster[0], "other")
+    wait_for_copies(cluster, repeated, failed, other)
+    with pytest.raises(Unavailable), keeper.copies.capturing(failed):
+        raise Unavailable("the capture may yet be committed")
+    with keeper.copies.capturing(repeated):
+        for ident in (repeated, failed, other):
+            cluster[1].quarantine.discard(ident)
+        eventually(lambda: not files(cluster[1]) and other not in files(cluster[0]), what="the others are deleted")
+        assert files(cluster[0]) == sorted([repeated, failed])
+    eventually(lambda: files(cluster[0]) == [failed], what="the file goes when the capture has ended")
+
+
+def test_a_full_host_takes_copies_as_soon_as_a_discard_has_made_room(cluster: Cluster) -> None:
+    cluster.stop(2)
+    small = cluster.start(2, quarantine_size=1_000)
+    first = hold(cluster[0], "first", b"x" * 600)
+    wait_for_copies(cluster, first)
+    second = hold(cluster[0], "second", b"x" * 600)
+    eventually(lambda: small.keeper and small.keeper.copies.trouble, what="the copy is refused")
+    cluster[0].quarantine.discard(first)
+    wait_for_copies(cluster, second)
+
+
+def test_a_file_whose_record_was_never_seen_is_deleted_only_after_a_while(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kept, discarded = hold(cluster[0], "kept"), hold(cluster[0], "discarded")
-    wait_for_copies(cluster, kept, discarded)
-    cluster[1].quarantine.discard(discarded)
+    kept = hold(cluster[0], "kept")
+    unrecorded = "a" * 32  # A `restore` leaves such files.
+    wait_for_copies(cluster, kept)
     for node in cluster:
-        os.utime(store(node).folder / discarded, (0, 0))
+        store(node).put(unrecorded, b"later than the backup")
+        os.utime(store(node).folder / unrecorded, (0, 0))
     surveys, survey = list[str](), copies.Copies._survey
 
     def counted(self: copies.Copies) -> None:
@@ -209,13 +271,13 @@ def test_a_file_is_deleted_only_after_the_cluster_has_had_no_record_for_a_while(
     cluster.stop(2)
     node = cluster.start(2)
     wait_for_surveys(node)
-    assert discarded in store(node), "the hour has not passed"
+    assert unrecorded in store(node), "the hour has not passed"
 
     cluster.stop(0)
     cluster.stop(1)
-    monkeypatch.setattr(copies, "QUARANTINE_ORPHAN_SECONDS", 0.0)
+    monkeypatch.setattr(sweeper, "QUARANTINE_ORPHAN_SECONDS", 0.0)
     wait_for_surveys(node)
-    assert discarded in store(node), "there is no quorum"
+    assert unrecorded in store(node), "there is no quorum"
 
     cluster.start(0)
     wait_for_copies(cluster, kept)
@@ -342,9 +404,9 @@ def test_a_cluster_of_one_has_no_alarm_for_its_only_copies(tmp_path: Path, monke
     searches: list[None] = []
     search = OnlyCopies._search
 
-    def counted(self: OnlyCopies) -> list[str]:
+    def counted(self: OnlyCopies) -> None:
         searches.append(None)
-        return search(self)
+        search(self)
 
     with Cluster(tmp_path, 1, **OPTION) as one:
         hold(one[0], "alone")

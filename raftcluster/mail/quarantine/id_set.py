@@ -1,0 +1,121 @@
+"""A sorted set of message ids that takes 16 bytes for each, where a `set` of texts would take 120."""
+
+from __future__ import annotations
+
+import threading
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from raftcluster.mail.quarantine.machine import ID_BYTES
+
+_PAGE_IDS: Final = 256
+"""A page is split when it has twice this many ids."""
+
+
+class IdSet:
+    """Ids in hexadecimal, packed into pages. A change rewrites a page, so neighbouring ids are best changed together.
+
+    Any thread may call the methods, also while another one iterates.
+    """
+
+    def __init__(self, ids: Iterable[str] = ()) -> None:
+        self._lock = threading.Lock()
+        self._pages = [b""]
+        self._starts = [""]
+        """Each page has the ids from its start on, and before the start of the next page."""
+        self._length = 0
+        self.add(ids)
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __contains__(self, ident: str) -> bool:
+        with self._lock:
+            page = self._pages[bisect_right(self._starts, ident) - 1]
+        return find_aligned(page, bytes.fromhex(ident), ID_BYTES) >= 0
+
+    def add(self, ids: Iterable[str]) -> None:
+        """Add these ids."""
+        self._change(ids, set.update)
+
+    def remove(self, ids: Iterable[str]) -> None:
+        """Remove those of these ids that are in the set."""
+        if self._length:
+            self._change(ids, set.difference_update)
+
+    def among(self, ids: Iterable[str]) -> list[str]:
+        """Return those of these ids that are in the set, in ascending order."""
+        with self._lock:
+            return [ident for at, part in self._parts(ids) for ident in sorted({*part} & {*_unpack(self._pages[at])})]
+
+    def after(self, ident: str, count: int) -> list[str]:
+        """Return the `count` lowest ids above `ident`, in ascending order. The empty text is below all ids."""
+        found: list[str] = []
+        with self._lock:
+            at = bisect_right(self._starts, ident) - 1
+            while at < len(self._pages) and len(found) < count:
+                ids = _unpack(self._pages[at])
+                found += ids[bisect_right(ids, ident) :]
+                at += 1
+        return found[:count]
+
+    def before(self, ident: str, count: int) -> list[str]:
+        """Return the `count` highest ids below `ident`, in descending order."""
+        found: list[str] = []
+        with self._lock:
+            at = bisect_right(self._starts, ident) - 1
+            while at >= 0 and len(found) < count:
+                ids = _unpack(self._pages[at])
+                found += reversed(ids[: bisect_left(ids, ident)])
+                at -= 1
+        return found[:count]
+
+    def batches(self, count: int) -> Iterator[list[str]]:
+        """Yield all ids in lists of up to `count`, newest first. Each list is read when it is asked for."""
+        last = "g"  # This sorts after every hexadecimal digit.
+        while ids := self.before(last, count):
+            last = ids[-1]
+            yield ids
+
+    def _parts(self, ids: Iterable[str]) -> Iterator[tuple[int, list[str]]]:
+        """Yield the number of each page to which some of these ids belong, with those ids."""
+        ordered = sorted(ids)
+        begin = 0
+        while begin < len(ordered):
+            following = bisect_right(self._starts, ordered[begin])
+            end = bisect_left(ordered, self._starts[following]) if following < len(self._starts) else len(ordered)
+            yield following - 1, ordered[begin:end]
+            begin = end
+
+    def _change(self, ids: Iterable[str], change: Callable[[set[str], list[str]], None]) -> None:
+        with self._lock:
+            for at, part in self._parts(ids):
+                members = set(_unpack(self._pages[at]))
+                self._length -= len(members)
+                change(members, part)
+                self._length += len(members)
+                self._rewrite(at, sorted(members))
+
+    def _rewrite(self, at: int, ids: list[str]) -> None:
+        if not ids and at > 0:
+            del self._pages[at]
+            del self._starts[at]
+        elif len(ids) < 2 * _PAGE_IDS:
+            self._pages[at] = bytes.fromhex("".join(ids))
+        else:
+            cuts = range(0, len(ids), _PAGE_IDS)
+            self._pages[at : at + 1] = [bytes.fromhex("".join(ids[cut : cut + _PAGE_IDS])) for cut in cuts]
+            self._starts[at + 1 : at + 1] = [ids[cut] for cut in cuts[1:]]
+
+
+def find_aligned(rows: bytes | bytearray, beginning: bytes, width: int) -> int:
+    """Return the offset of the first row of `width` bytes that begins with these bytes, or -1."""
+    offset = rows.find(beginning)
+    while offset > 0 and offset % width:
+        offset = rows.find(beginning, offset + 1)
+    return offset
+
+
+def _unpack(page: bytes) -> list[str]:
+    return page.hex(" ", ID_BYTES).split()

@@ -1,0 +1,131 @@
+"""The ids of the cluster's records in memory, from which a host learns which records have come and gone.
+
+The tables keep no list of their changes, and no order tells what is new: messages have different lifetimes, and an id
+can be days older than its capture. Only a comparison of all ids finds every change. One follows each change, but these
+comparisons get a small share of the time. So that a large quarantine need not wait for them, the likely places are
+looked at first: the newest and the oldest ids, the next expiries, and the latest acts. If the number of records then
+shows that something was missed, the comparison comes sooner.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.machine import ReadTables
+from raftcluster.mail import trail
+from raftcluster.mail.quarantine.id_set import IdSet
+from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, read_acts, read_usage
+
+_IDS: Final = 1_000
+"""This many ids are compared in one read on the tick thread."""
+_LIKELY_IDS: Final = 100
+"""This many ids are looked at in each of the likely places."""
+_PAUSE_FACTOR: Final = 100
+"""After a comparison of all ids, the next one waits this many times the processor time that it has taken."""
+_SHORT_PAUSE_FACTOR: Final = 3
+"""This takes the place of `_PAUSE_FACTOR` when a change is known to be missed."""
+
+OnChange = Callable[[Sequence[str], Sequence[str]], None]
+"""Gets the ids of records that have come, and of those that have gone. If it raises, it gets them again later."""
+
+
+class _Glance(NamedTuple):
+    """What one read finds in the likely places."""
+
+    recorded: set[str]
+    unrecorded: set[str]
+    expiring: list[str]
+    newest_act: int
+    records: int
+
+
+class Records:
+    """Follows this node's tables. Thread: one calls `follow` and `compare_all`, and any may use the rest."""
+
+    def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:
+        """`rest` is called between two reads, and raises to end the work."""
+        self.ids = IdSet()
+        self._host = host
+        self._on_change = on_change
+        self._rest = rest
+        self._expiring: list[str] = []
+        self._newest_act: int | None = None
+        self._has_changed = True
+        """True if the tables have changed since the last comparison of all ids began."""
+        self._compared_at = 0.0
+        self._comparison_seconds = 0.0
+
+    def note_change(self) -> None:
+        """Note that the tables have changed. Never waits."""
+        self._has_changed = True
+
+    def follow(self) -> None:
+        """Report the changes since the last call. Raises `Unavailable`."""
+        # A second look finds what has changed during the first one.
+        is_complete = self._look_at_likely_places() or self._look_at_likely_places()
+        pause = self._comparison_seconds * (_PAUSE_FACTOR if is_complete else _SHORT_PAUSE_FACTOR)
+        if (self._has_changed or not is_complete) and time.monotonic() >= self._compared_at + pause:
+            self.compare_all()
+
+    def compare_all(self) -> None:
+        """Report every difference between `ids` and the tables. Raises `Unavailable`."""
+        self._has_changed = False
+        begin = time.thread_time()
+        try:
+            self._compare_after("")
+        except BaseException:
+            self._has_changed = True
+            raise
+        self._compared_at = time.monotonic()
+        self._comparison_seconds = 2 * (time.thread_time() - begin)  # The tick thread does about as much.
+
+    def _look_at_likely_places(self) -> bool:
+        """Report the changes there, and return True if the number of records is then as expected."""
+        newest = next(self.ids.batches(_LIKELY_IDS), [])
+        self._compare_after(newest[-1] if len(newest) == _LIKELY_IDS else "")
+        likely = {*self._expiring, *self.ids.after("", _LIKELY_IDS)}
+        glance = self._host.query(NAME, partial(_glance, likely, self._newest_act))
+        self._report(sorted(glance.recorded - {*self.ids.among(glance.recorded)}), self.ids.among(glance.unrecorded))
+        self._expiring = glance.expiring
+        self._newest_act = glance.newest_act
+        return glance.records == len(self.ids)
+
+    def _compare_after(self, last: str) -> None:
+        while True:
+            known = self.ids.after(last, _IDS)
+            found = [key.hex() for key, _ in self._host.query(NAME, partial(_read_states, last))]
+            ends = [ids[-1] for ids in (known, found) if len(ids) == _IDS]
+            if ends:
+                last = min(ends)
+                known = known[: bisect_right(known, last)]
+                found = found[: bisect_right(found, last)]
+            if known != found:
+                self._report(sorted({*found} - {*known}), sorted({*known} - {*found}))
+            if not ends:
+                return
+            self._rest()
+
+    def _report(self, come: Sequence[str], gone: Sequence[str]) -> None:
+        if come or gone:
+            self._on_change(come, gone)
+            self.ids.add(come)
+            self.ids.remove(gone)
+
+
+def _read_states(after: str, tables: ReadTables, now: int) -> list[tuple[bytes, bytes]]:
+    return tables.scan(STATES, bytes.fromhex(after) + b"\0" if after else b"", limit=_IDS)
+
+
+def _glance(likely: set[str], known_act: int | None, tables: ReadTables, now: int) -> _Glance:
+    newest_act = trail.read_newest(tables)
+    acts = [] if known_act is None else read_acts(tables, known_act, _IDS)
+    asked = likely | {act.message.hex() for act in acts if len(act.message) == ID_BYTES}
+    recorded = {ident for ident in asked if tables.get(STATES, bytes.fromhex(ident)) is not None}
+    expiring = [key[NUMBER.size :].hex() for key, _ in tables.scan(EXPIRIES, limit=_LIKELY_IDS)]
+    return _Glance(recorded, asked - recorded, expiring, newest_act, read_usage(tables)[0])
