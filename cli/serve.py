@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import logging
 import os
 import signal
@@ -15,6 +14,7 @@ from raftcluster.assembly import defaults
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, data_directory
 from raftcluster.cli.log_writer import LogWriter
+from raftcluster.cli.variables import MisspeltVariables, find_misspellings
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -121,7 +121,7 @@ def serve(
     a leader transfers leadership.
 
     Each option has a variable, which the service reads from /etc/default/raftcluster. An option overrides its variable,
-    and an empty variable counts as unset.
+    and an empty variable counts as unset. A misspelt variable raises the alarm `variables`.
     """
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)
@@ -132,8 +132,12 @@ def serve(
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
-    _warn_of_misspellings(log)
     settings |= load_app(app)
+    if misspellings := find_misspellings(os.environ, [str(each.name) for each in serve.params]):
+        misspelt = MisspeltVariables(misspellings)
+        settings["extensions"] = [*settings.get("extensions", ()), misspelt]
+        for finding in misspelt.findings:
+            log.warning("%s", finding)
     settings["roster"] = _roster(settings, listen, mail=not no_mail)
     if no_mail and settings["roster"] is None:
         raftcluster.existing_node(data_directory(), mail=False)  # The option cannot take mail out of a cluster.
@@ -152,16 +156,6 @@ def serve(
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
         service.wait()
-
-
-def _warn_of_misspellings(log: logging.Logger) -> None:
-    """Only of names that are like a known one: Kubernetes, for one, sets many with this beginning."""
-    known = ["DIR", "OPTIONS", *(str(each.name).upper() for each in serve.params)]
-    for variable in os.environ:
-        beginning, _, name = variable.partition("_")
-        if beginning.upper() == "RAFTCLUSTER" and not (name in known and beginning.isupper()):
-            for meant in difflib.get_close_matches(name.upper(), known, 1, 0.8):
-                log.warning("%s is ignored: is RAFTCLUSTER_%s meant?", variable, meant)
 
 
 def _roster(settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool) -> raftcluster.Roster | None:

@@ -49,6 +49,7 @@ class Extensions:
         self._is_running = False
         self._hooks: dict[tuple[str, str], Hook] = {}
         """The hooks that have been asked, by the names of the extension and the hook."""
+        self.are_built_in = all(map(_is_built_in, extensions))
         self.folders = [folder for each in extensions for folder in each.folders]
         self.audit_trails = [trail for each in extensions for trail in self._trails(each, node)]
         self.event_kinds = [kind for each in extensions for kind in each.event_kinds]

@@ -187,9 +187,9 @@ class CoreNode(Closing):
         """Collect the extensions, and the state machines of the core, of the extensions and of the embedder."""
         chosen = choose_extensions(load_mail, self.has_mail, extensions)
         self._machines = MachineSet(machines, chosen, self._surroundings.wrap_machine)
-        self._has_app = bool(self._machines.embedded or extensions)
-        """This is True if commands that work on the data directory need the option --app."""
         self.extensions = self._undo.enter_context(closing(Extensions(chosen, self)))
+        self._has_app = bool(self._machines.embedded) or not self.extensions.are_built_in
+        """This is True if commands that work on the data directory need the option --app."""
 
     def _open_storage(self, product: str, arbiter: bool | None) -> None:
         """Store the arguments that the node remembers, protect its files, and open the log and the tables."""

@@ -114,8 +114,12 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
         stack.callback(child.kill)
         eventually(lambda: child.alive() and answers(directory))
         assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
-        (ignored,) = [line for line in child.log.read_text().splitlines() if "is ignored" in line]
-        assert ignored.endswith("RAFTCLUSTER_QUARANTAINE is ignored: is RAFTCLUSTER_QUARANTINE meant?")
+        finding = "RAFTCLUSTER_QUARANTAINE is ignored: is RAFTCLUSTER_QUARANTINE meant?"
+        assert finding in child.log.read_text()
+        eventually(lambda: finding in run(directory, "health").stdout)
+        health = run(directory, "health")
+        assert health.returncode == 1
+        assert "SERVICE_HOST" not in health.stdout
 
 
 def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child, directory: Path) -> None:
