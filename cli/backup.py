@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import chain, islice
@@ -26,12 +26,15 @@ from raftcluster.cli.common import (
     confirmed,
     control,
     data_directory,
+    fail,
     progress,
     reason_option,
 )
 from raftcluster.internal import limits
 
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+HELD_MESSAGES = "held messages"
+"""The key of the quarantine's files in the summary of a backup."""
 
 
 class Backups(Commands):
@@ -53,19 +56,26 @@ def backup() -> None:
 @backup.command()
 @file_argument
 @click.option("--local", is_flag=True, help="Write what this node has applied. Works without a quorum.")
-def write(file: Path, local: bool) -> None:
+@click.option("--with-mail", is_flag=True, help="Include the held messages. Those that this host lacks are fetched.")
+def write(file: Path, local: bool, with_mail: bool) -> None:
     """Write the replicated state to the new FILE.
 
     FILE may be - for standard output. The cluster runs on meanwhile. The file holds all replicated data, such as the
     configuration, the greylist and the members, but no private keys. Only its owner can read it.
+
+    Of held mail it has only the envelopes, unless --with-mail is given. If a message can then be had from no host, the
+    file is written without it, and the exit code is 19.
     """
     if str(file) != "-":
-        output.result(control().backup(file.absolute(), local=local), _show_summary)
+        found = control().backup(file.absolute(), local=local, with_mail=with_mail)
+        output.result(found, _show_summary)
+        _warn_of_mail_left_out(found)
         return
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
+    options = {"with_mail": True} if with_mail else {}  # A node of version 0.2 does not know the argument.
     try:
-        for piece in control().stream("backup", local=local):
+        for piece in control().stream("backup", local=local, **options):
             click.echo(piece, nl=False)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable("the node disconnected, so the backup is cut", remedy="try again") from error
@@ -73,6 +83,38 @@ def write(file: Path, local: bool) -> None:
         raise raftcluster.Refusal(
             f"standard output: {error.strerror}", remedy="the backup is cut; try again"
         ) from error
+    if not with_mail:
+        _warn_of_held_mail("`backup --with-mail`")
+
+
+def _warn_of_held_mail(remedy: str) -> None:
+    """Say that a backup without mail lacks the messages that the node holds now, if there are any."""
+    with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
+        if count := control().quarantine.usage()["messages"]:
+            progress(_without_mail(count, remedy))
+
+
+def _warn_of_mail_left_out(found: dict[str, Any]) -> None:
+    """Say which held messages were not meant to be in the backup that has this summary."""
+    count = found["rows"].get("quarantine.messages", 0)
+    held = found["files"].get(HELD_MESSAGES)
+    if held is None:
+        if count:
+            progress(_without_mail(count, "`backup --with-mail`"))
+    elif others := count - held["saved"] - held["removed"] - held["missing"]:
+        progress(f"warning: the backup lacks the held messages that an embedding program keeps itself: {others}")
+
+
+def _without_mail(count: int, remedy: str) -> str:
+    return (
+        f"warning: held mail is not in the backup, only its envelopes (messages: {count}); "
+        f"a restored cluster cannot release it, unless the backup is made by {remedy}"
+    )
+
+
+def _describe_missing(summary: raftcluster.backup.Summary) -> str:
+    """Return which files a backup lacks although it was meant to have them, or an empty text."""
+    return "; ".join(each.describe_missing(kind) for kind, each in summary.files.items() if each.missing)
 
 
 @contextmanager
@@ -94,30 +136,48 @@ def _stored(file: Path) -> Iterator[Path]:
 @backup.command()
 @file_argument
 def verify(file: Path) -> None:
-    """Check the backup FILE and show its content. It needs no node; - is standard input."""
+    """Check the backup FILE and show its content. It needs no node; - is standard input.
+
+    The exit code is 19 if the file was written --with-mail, but lacks some held messages.
+    """
     with _stored(file) as stored:
-        output.result({**asdict(raftcluster.backup.verify(stored)), "path": str(file)}, _show_summary)
+        summary = raftcluster.backup.verify(stored)
+    found = {**asdict(summary), "path": str(file)}
+    output.result(found, _show_summary)
+    _warn_of_mail_left_out(found)
+    if missing := _describe_missing(summary):
+        fail(raftcluster.BackupIncomplete(f"{file} can be restored, but {missing}", remedy="--json names more"))
 
 
 @backup.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False, readable=False), required=False)
 @click.option("--every", type=Duration(), help="Time between two backups.", show_default="as before, or 1d")
 @click.option("--keep", type=int, help="Number of backups that are kept.", show_default="as before, or 7")
+@click.option(
+    "--with-mail/--without-mail", default=None, help="Include the held messages.", show_default="as before, or without"
+)
 @click.option("--off", is_flag=True, help="End the schedule. The files stay.")
-def schedule(folder: Path | None, every: float | None, keep: int | None, off: bool) -> None:
+def schedule(folder: Path | None, every: float | None, keep: int | None, with_mail: bool | None, off: bool) -> None:
     """Have this node write backups to FOLDER regularly. Without arguments, show the schedule and its files."""
-    given: dict[str, Any] = {"folder": folder and str(folder.absolute()), "every": every, "keep": keep}
+    given: dict[str, Any] = {
+        "folder": folder and str(folder.absolute()),
+        "every": every,
+        "keep": keep,
+        "with_mail": with_mail,
+    }
     changes = {name: value for name, value in given.items() if value is not None}
     if off and changes:
-        raise click.UsageError("--off takes no FOLDER, --every or --keep")
+        raise click.UsageError("--off takes no FOLDER, --every or --keep, and no choice about mail")
     if off:
         control().backups.cancel()
     found = control().backups.status()
     if changes and not (found or folder):
         raise click.UsageError("there is no schedule yet: name a FOLDER")
     if changes:
-        found = control().backups.schedule(**{name: found[name] for name in given if found} | changes)
+        found = control().backups.schedule(**{name: found[name] for name in given if name in found} | changes)
     output.result(found, _show_schedule if found else "this node writes no backups by schedule")
+    if found and not found.get("with_mail"):
+        _warn_of_held_mail("`backup schedule --with-mail`")
 
 
 def _show_schedule(found: dict[str, Any]) -> None:
@@ -126,7 +186,10 @@ def _show_schedule(found: dict[str, Any]) -> None:
 
 
 def _show_summary(found: dict[str, Any]) -> None:
-    output.facts({**found, "written_at": output.moment(1000 * found["written_at"])})
+    shown = {**found, "written_at": output.moment(1000 * found["written_at"])}
+    for kind, counts in shown.pop("files").items():
+        shown[kind] = {name: count for name, count in counts.items() if name != "missing_names"}
+    output.facts(shown)
 
 
 @click.command(cls=Command)
@@ -151,6 +214,11 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
         "a backup has no settings of single hosts: "
         f"set the schedule of backups (`backup schedule`){keys} below local/ again"
     )
+    _warn_of_mail_left_out(asdict(done.backup))
+    if missing := _describe_missing(done.backup):
+        progress(f"warning: the backup is incomplete: {missing}")
+    if HELD_MESSAGES in done.backup.files:
+        progress("the held messages are restored: serve with --quarantine, and the other hosts fetch them from here")
     text = (
         f"created cluster {done.cluster} ({done.cluster_id}) in {data_directory()} from log entry "
         f"{done.backup.index} of the backup; start it with: {serve_command(app)}"

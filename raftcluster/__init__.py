@@ -20,6 +20,7 @@ from raftcluster.errors import (
     AddressInUse as AddressInUse,
     BackupDamaged as BackupDamaged,
     BackupForeign as BackupForeign,
+    BackupIncomplete as BackupIncomplete,
     ChecksFailed as ChecksFailed,
     Damaged as Damaged,
     DataVersion as DataVersion,

@@ -8,8 +8,19 @@ raftcluster.backup.recover(path, confirm="mail")     create a cluster from that
 """
 
 from raftcluster.assembly.operations import preview, recover
-from raftcluster.lifecycle.backup.file import Summary, save, verify
+from raftcluster.lifecycle.backup.file import FileCounts, Summary, save, verify
 from raftcluster.lifecycle.backup.recovery import Preview, Recovered, Survivor
 from raftcluster.lifecycle.backup.restore import Restored
 
-__all__ = ["Preview", "Recovered", "Restored", "Summary", "Survivor", "preview", "recover", "save", "verify"]
+__all__ = [
+    "FileCounts",
+    "Preview",
+    "Recovered",
+    "Restored",
+    "Summary",
+    "Survivor",
+    "preview",
+    "recover",
+    "save",
+    "verify",
+]

@@ -148,6 +148,13 @@ class BackupForeign(Refusal):
     exit_code = 12
 
 
+class BackupIncomplete(RaftclusterError):
+    """The backup is written and can be restored, but lacks held messages that it was meant to have."""
+
+    code = "backup-incomplete"
+    exit_code = 19
+
+
 class AddressInUse(Refusal):
     """The address to listen on is in use, or does not belong to this host."""
 

@@ -18,11 +18,12 @@ An extension overrides the hooks of `Extension` that it needs. docs/extensions.m
 from __future__ import annotations
 
 import threading
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, BinaryIO, Literal, NamedTuple, Protocol
 
 from raftcluster.calls.call import Call
 from raftcluster.codec import Value
@@ -57,6 +58,7 @@ __all__ = [
     "Metric",
     "NodeContext",
     "PagePart",
+    "RecordedFiles",
     "Route",
     "Stream",
     "StreamService",
@@ -253,6 +255,42 @@ class PagePart(NamedTuple):
     """
 
 
+class RecordedFiles(ABC):
+    """Files that an extension keeps in its folders, each of which is recorded by a row of a replicated table.
+
+    A backup `with_mail` has the files that its rows record. The methods run on the backup's thread, and may wait.
+    """
+
+    name: str
+    """What the files are, in the plural, such as "held messages". Backups store it, so it must not change."""
+    table: str
+    """The table with the records, as `MACHINE.TABLE`."""
+
+    @abstractmethod
+    def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
+        """Return the name and the SHA-256 digest of the file that this row records, or None if it records none."""
+
+    @abstractmethod
+    def copies(self, name: str) -> Iterator[BinaryIO]:
+        """Open one copy of a file after the other, the nearest first. The backup takes the first intact one.
+
+        Each copy must be seekable. The caller closes it.
+        """
+
+    @abstractmethod
+    def is_recorded(self, name: str) -> bool:
+        """Return True if the file still has its record. Only then is a backup incomplete without it."""
+
+    @abstractmethod
+    def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
+        """Write the files durably into the data directory of a new cluster. The extension is not open.
+
+        Args:
+            directory: The data directory.
+            files: The name of each file, and its content in pieces. Check a name before you use it in a path.
+        """
+
+
 class Extension:
     """The base of extensions. Every hook is optional, and by default adds nothing.
 
@@ -275,8 +313,11 @@ class Extension:
     folders: Collection[str] = ()
     """The names of its folders in the data directory, which it creates itself.
 
-    They belong to the host: `rejoin` keeps them, a backup does not contain them, and `destroy` removes them.
+    They belong to the host: `rejoin` keeps them, and `destroy` removes them. A backup can contain only those of
+    their files that `recorded_files` describes.
     """
+    recorded_files: Sequence[RecordedFiles] = ()
+    """The kinds of its files that a backup `with_mail` contains."""
     audit_trails: Sequence[AuditTrail] = ()
     """The numbered changes of its state machines, for `Node.audit` and the events."""
     event_kinds: Sequence[EventKind] = ()

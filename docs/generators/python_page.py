@@ -41,12 +41,12 @@ GROUPS = {
     "Errors": """
         RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning
         LinkRefused OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull
-        BackupDamaged BackupForeign
+        BackupDamaged BackupForeign BackupIncomplete
     """,
     "State machines": "StateMachine ReadTables Tables Host",
     "Extensions": """
         extension.Extension extension.NodeContext extension.NodeContext.local extension.ExtendedNode
-        extension.TickHost extension.MemberLinks
+        extension.TickHost extension.MemberLinks extension.RecordedFiles
         extension.Call extension.StreamService extension.Stream extension.Route extension.Metric extension.Histogram
         extension.CheckCounts extension.AuditTrail extension.Audited extension.TrailStep extension.EventKind
         extension.GatedMachine extension.GatedMachine.gate extension.FeatureTable extension.PagePart
@@ -65,7 +65,7 @@ GROUPS = {
     """,
     "Backups and verification": """
         backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview backup.Survivor
-        backup.recover backup.Recovered scrub verify_config
+        backup.recover backup.Recovered backup.FileCounts scrub verify_config
     """,
     "Repeatable changes": "existing_node has_settings has_value listed_patterns missing_patterns",
     "Status": "NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE",

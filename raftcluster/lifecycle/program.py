@@ -8,7 +8,7 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.events.catalogue import CATALOGUE, SEVERITIES
-from raftcluster.extension import AuditTrail, Call, EventKind, Extension, GatedMachine
+from raftcluster.extension import AuditTrail, Call, EventKind, Extension, GatedMachine, RecordedFiles
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.migration import Migration
 
@@ -25,6 +25,7 @@ _LISTS: Final[dict[str, type]] = {
     "machines": object,
     "calls": Call,
     "folders": str,
+    "recorded_files": RecordedFiles,
     "audit_trails": AuditTrail,
     "event_kinds": EventKind,
     "cluster_alarms": str,
@@ -43,6 +44,7 @@ def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtension
     _check_unique(
         "audit trail", [*_TRAILS_OF_THE_CORE, *(trail.name for each in extensions for trail in each.audit_trails)]
     )
+    _check_unique("recorded files", [kind.name for each in extensions for kind in each.recorded_files])
     _check_unique("event", [*CATALOGUE, *(kind.name for each in extensions for kind in each.event_kinds)])
     return extensions
 

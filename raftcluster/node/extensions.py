@@ -51,6 +51,7 @@ class Extensions:
         """The hooks that have been asked, by the names of the extension and the hook."""
         self.are_built_in = all(map(_is_built_in, extensions))
         self.folders = [folder for each in extensions for folder in each.folders]
+        self.recorded_files = [kind for each in extensions for kind in each.recorded_files]
         self.audit_trails = [trail for each in extensions for trail in self._trails(each, node)]
         self.event_kinds = [kind for each in extensions for kind in each.event_kinds]
         self.cluster_alarms = frozenset(code for each in extensions for code in each.cluster_alarms)

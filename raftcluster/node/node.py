@@ -36,7 +36,7 @@ from raftcluster.internal.scoped_tables import run_scoped
 from raftcluster.leases.api import Leases
 from raftcluster.lifecycle import destruction
 from raftcluster.lifecycle.backup import online
-from raftcluster.lifecycle.backup.file import Summary, save, verify
+from raftcluster.lifecycle.backup.file import Summary, save_and_verify
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -251,7 +251,9 @@ class CoreNode(Closing):
         self.leaders = Leaders(self._leader_view.leader_name)
         host.on_role(self.leaders.signal)
         file_prefix = f"{self.name[:100]}-{self.cluster_id[:8]}"
-        self.backups = ScheduledBackups(self.config.local, file_prefix, self._scheduled_backup)
+        self.backups = ScheduledBackups(
+            self.config.local, file_prefix, self._scheduled_backup, self.extensions.recorded_files
+        )
 
     def _build_auditing(self) -> None:
         """Build the auditor, which turns changes of the tables and of leadership into events."""
@@ -883,6 +885,7 @@ class CoreNode(Closing):
         *,
         consistency: Consistency = "linearizable",
         deadline: float = online.SECONDS,
+        with_mail: bool = False,
     ) -> Summary:
         """Write the state of the whole cluster to a new file, and read the file back to check it.
 
@@ -894,6 +897,8 @@ class CoreNode(Closing):
             consistency: By default the backup has all that was acknowledged before the call. With `"local"` it has what
                 this node has applied, which needs no quorum.
             deadline: The longest wait until that state is on this node's disk, in seconds.
+            with_mail: Include the held messages, and the `RecordedFiles` of other extensions. Those that this host
+                lacks are fetched. Without it, a backup has only their records.
 
         Returns:
             A summary of what the file holds.
@@ -904,20 +909,22 @@ class CoreNode(Closing):
             Rejected: The cluster is being destroyed.
             StorageFull: There is no space for the file.
             MissingPrivilege: This process may not create the file.
+            BackupIncomplete: No intact copy of some held messages could be had. The file is written without them.
         """
-        save(path, self.backup_content(consistency=consistency, deadline=deadline))
-        return verify(path)
+        content = self.backup_content(consistency=consistency, deadline=deadline, with_mail=with_mail)
+        return save_and_verify(path, content)
 
     def backup_content(
-        self, *, consistency: Consistency = "linearizable", deadline: float = online.SECONDS
+        self, *, consistency: Consistency = "linearizable", deadline: float = online.SECONDS, with_mail: bool = False
     ) -> Iterator[bytes]:
         """Return the bytes of a backup in pieces, for a caller that stores them elsewhere than in a local file.
 
-        The arguments are those of `backup`. A read transaction stays open until the last piece is taken.
+        The arguments are those of `backup`. A read transaction stays open until the last row is taken.
 
         Raises:
             Unavailable: The node cannot give this consistency within the deadline.
             Rejected: The cluster is being destroyed.
+            BackupIncomplete: Held messages are missing. The iterator raises this after the last piece.
         """
         schema = self._replication.machines_hello["schema"]
         return online.content(
@@ -926,17 +933,19 @@ class CoreNode(Closing):
             self.facts,
             schema,
             self._auditor.post,
+            directory=self.directory.path,
+            files=self.extensions.recorded_files if with_mail else (),
             consistency=consistency,
             deadline=deadline,
         )
 
-    def _scheduled_backup(self) -> Iterator[bytes]:
+    def _scheduled_backup(self, with_mail: bool) -> Iterator[bytes]:
         """Return the content of a backup that the schedule asks for.
 
         The wait for a quorum is shorter than that of `backup`, because `close` has to wait for it, too.
         """
         self._runtime.query("cluster", ClusterView.read, consistency="linearizable")
-        return self.backup_content(consistency="local")
+        return self.backup_content(consistency="local", with_mail=with_mail)
 
     # ---- The node's parts call these.
 

@@ -17,7 +17,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.leases.remote import RemoteLeases
-from raftcluster.lifecycle.backup.file import save, verify
+from raftcluster.lifecycle.backup.file import save_and_verify
 from raftcluster.server.access import choose_socket
 from raftcluster.server.api import NodeApi
 from raftcluster.server.web import desk_links as links
@@ -63,8 +63,8 @@ def _invitation(node: Any, name: str, token: object) -> Value:
     return {"name": name, "token": str(token), "host": own.host, "port": own.port}
 
 
-def _backup(node: Any, *, local: bool = False) -> Items:
-    return Items(node.backup_content(consistency="local" if local else "linearizable"))
+def _backup(node: Any, *, local: bool = False, with_mail: bool = False) -> Items:
+    return Items(node.backup_content(consistency="local" if local else "linearizable", with_mail=with_mail))
 
 
 def _verify(node: Any, *, deadline: float) -> Items:
@@ -148,13 +148,14 @@ class RemoteBackups(ApiPart):
     """`Node.backups` in another process."""
 
     @CALLS.declared("backups.schedule")
-    def schedule(self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7) -> Value:
+    def schedule(self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = False) -> Value:
         """Have the node write backups regularly.
 
         Args:
             folder: The absolute path of the folder for the files.
             every: The seconds from one backup to the next.
             keep: The number of the newest files that are kept.
+            with_mail: Include the held messages.
         """
 
     @CALLS.declared("backups.cancel")
@@ -324,26 +325,28 @@ class CoreClient(NodeApi):
     # `ControlServer` executes this call.
     watch_status, awatch_status = CALLS.stream("status.watch", _every, workers=False, right="read")
 
-    def backup(self, path: str | os.PathLike[str], *, local: bool = False) -> dict[str, Value]:
+    def backup(self, path: str | os.PathLike[str], *, local: bool = False, with_mail: bool = False) -> dict[str, Value]:
         """Write the state of the cluster to a file, and verify that: see `Node.backup`.
 
         Args:
             path: The new file. This process writes it, not the node.
             local: Write the state that the node has applied, which needs no quorum.
+            with_mail: Include the held messages.
 
         Returns:
             The summary of the file.
 
         Raises:
             Unavailable: The node has disconnected meanwhile. No file is left.
+            BackupIncomplete: No intact copy of some held messages could be had. The file is written without them.
         """
+        options = {"with_mail": True} if with_mail else {}  # A node of version 0.2 does not know the argument.
         try:
-            save(path, self.stream("backup", local=local))
+            return asdict(save_and_verify(path, self.stream("backup", local=local, **options)))
         except OutcomeUnknown as error:
             raise Unavailable(
                 "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
             ) from error
-        return asdict(verify(path))
 
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None

@@ -119,8 +119,8 @@ def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
 def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
     assert "it is empty" in refused(changed(file, b"")).message
     refused(changed(file, b"SQLite format 3\0" * 100))
-    newer = refused(changed(file, MAGIC.replace(b"1", b"2") + file.read_bytes()[len(MAGIC) :]))
-    assert isinstance(newer, BackupForeign) and "format 2, this program reads 1" in newer.message
+    newer = refused(changed(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
+    assert isinstance(newer, BackupForeign) and "format 3, this program reads up to 2" in newer.message
     with pytest.raises(Refusal, match="No such file"):
         verify(tmp_path / "absent")
     with pytest.raises(Refusal):

@@ -42,7 +42,7 @@ def test_the_newest_are_kept_through_failures_and_restarts(data: Path, monkeypat
         now += DAY
         wait_for(1, 2)
         with monkeypatch.context() as patch:
-            patch.setattr(node.backups, "_content", lambda: iter([b"damaged"]))
+            patch.setattr(node.backups, "_content", lambda with_mail: iter([b"damaged"]))
             now += DAY
             eventually(lambda: "backup" in node.status()["alarms"])
             assert (folder / name(1)).exists(), "a bad backup replaces no good one"

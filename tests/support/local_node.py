@@ -55,7 +55,7 @@ class LocalNode:
         self.tokens = Tokens(self.host)
         self.certs = Certs(self.host)
         self.teardown = LocalTeardown(self.id)
-        self.backups = ScheduledBackups(self.config.local, "test", lambda: iter(()))
+        self.backups = ScheduledBackups(self.config.local, "test", lambda with_mail: iter(()), ())
         self.has_mail = True
         self._mail = MailExtensions()  # They are not opened: they only lend their calls to the APIs above.
         self._mail.files.files = self.files

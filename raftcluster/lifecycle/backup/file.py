@@ -5,6 +5,11 @@
     sum      = SHA-256 of the previous sum (of the first line, for the first block) and the payload
     payloads = the header, a map; then [table, [[key, value], ...]] as in a snapshot; then the trailer, a map
 
+A backup with recorded files, such as held mail, has format 2 in its first line, and further payloads after the trailer:
+
+    files    = for each file a map with its kind, name, sha256 and size, and then its bytes in pieces, not as msgpack
+    end      = a map with the `FileCounts` of each kind
+
 The sums form a chain, which reveals changed, missing, repeated and displaced blocks. A truncated file has no trailer.
 The sums detect damage, but do not prove who wrote the file. So keep backups where no other user can write.
 """
@@ -15,11 +20,11 @@ import errno
 import hashlib
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.consensus.recovery import Anchor
@@ -27,6 +32,7 @@ from raftcluster.consensus.snapshots import pack_chunk, unpack_chunk
 from raftcluster.errors import (
     BackupDamaged,
     BackupForeign,
+    BackupIncomplete,
     FrameError,
     MissingPrivilege,
     RaftclusterError,
@@ -42,7 +48,12 @@ from raftcluster.storage.directory import open_file, sync_directory
 from raftcluster.storage.ports import Chunk, InvalidSnapshot, Snapshot, validated
 
 FORMAT: Final = 1
-MAGIC: Final = b"raftcluster backup %d\n" % FORMAT
+FORMAT_WITH_FILES: Final = 2
+"""Only a backup with files has this format, so that releases which do not know it can read all others."""
+_FIRST_LINE: Final = b"raftcluster backup %d\n"
+MAGIC: Final = _FIRST_LINE % FORMAT
+PIECE_BYTES: Final = 128 * limits.KIB
+"""Files are read in pieces of this size, and smaller blocks are gathered up to it."""
 LENGTH_BYTES: Final = 4
 SUM_BYTES: Final = 32
 NO_FEATURES: Final = pack([])
@@ -87,6 +98,34 @@ class BackupHeader:
 
 
 @dataclass(frozen=True, slots=True)
+class FileCounts:
+    """What a backup has of one kind of files, such as the held messages."""
+
+    saved: int = 0
+    """The number of files in the backup. Each has the checksum that its record names."""
+    bytes: int = 0
+    """Their size together."""
+    removed: int = 0
+    """The number of files that were left out because their records ended while the backup was written."""
+    missing: int = 0
+    """The number of files of which the node could get no intact copy."""
+    missing_names: list[str] = field(default_factory=list)
+    """The names of the first 1,000 of those."""
+
+    def describe_missing(self, kind: str) -> str:
+        """Return the words that say how many files of this `kind` are missing, and name the first ones."""
+        return f"it lacks {self.missing} of the {kind}, such as {', '.join(self.missing_names[:5])}"
+
+
+class StoredFile(NamedTuple):
+    """A file in a backup that is being read."""
+
+    kind: str
+    name: str
+    pieces: Iterator[bytes]
+
+
+@dataclass(frozen=True, slots=True)
 class Summary:
     """What a backup file holds, as `backup.verify` reports it."""
 
@@ -122,6 +161,8 @@ class Summary:
     """The checksum of the last block, in hexadecimal. It covers the whole file, but is not what `sha256sum` prints."""
     features: list[str] = field(default_factory=list)
     """The features that the cluster had enabled. A program without one of them cannot use the state."""
+    files: dict[str, FileCounts] = field(default_factory=dict)
+    """What it has of each kind of files, such as `"held messages"`. This is empty unless it was made `with_mail`."""
 
 
 def verify(path: str | os.PathLike[str]) -> Summary:
@@ -132,6 +173,11 @@ def verify(path: str | os.PathLike[str]) -> Summary:
         BackupForeign: The file has a newer format than this version can read.
         Refusal: The file cannot be read.
     """
+    return summarize(path, on_file=lambda: None)
+
+
+def summarize(path: str | os.PathLike[str], on_file: Callable[[], None]) -> Summary:
+    """Do as `verify` does. `on_file` is called for each file in the backup, and may raise to end the reading."""
     with BackupReader(path) as reader:
         header = reader.header
         members = list[str]()
@@ -144,6 +190,8 @@ def verify(path: str | os.PathLike[str]) -> Summary:
                 members += [each.name for each in found if each.role != "removed"]
             elif table == "cluster.facts":
                 features += unpack(dict(rows).get(b"enabled", NO_FEATURES))
+        for _ in reader.files():
+            on_file()
         anchor = Anchor.decode(header.anchor)
         return Summary(
             os.fspath(path),
@@ -162,6 +210,7 @@ def verify(path: str | os.PathLike[str]) -> Summary:
             reader.bytes,
             reader.sum.hex(),
             features,
+            reader.file_counts,
         )
 
 
@@ -170,30 +219,51 @@ def pieces(header: BackupHeader, snapshot: Snapshot) -> Iterator[bytes]:
 
     This consumes and closes the snapshot. Any thread may call it.
     """
-    last = hashlib.sha256(MAGIC).digest()
-    rows: dict[str, int] = {}
-
-    def block(payload: bytes) -> Iterator[bytes]:
-        nonlocal last
-        last = hashlib.sha256(last + payload).digest()
-        whole = len(payload).to_bytes(LENGTH_BYTES, "big") + last + payload
-        for start in range(0, len(whole), limits.SNAPSHOT_CHUNK_BYTES):
-            yield whole[start : start + limits.SNAPSHOT_CHUNK_BYTES]
-
     with closing(snapshot.chunks) as chunks:
-        yield MAGIC
-        yield from block(header.pack())
-        for table, chunk in chunks:
-            rows[table] = rows.get(table, 0) + len(chunk)
-            yield from block(pack_chunk(table, chunk))
-        yield from block(pack({"rows": rows}))
+        yield from chained(FORMAT, row_payloads(header, chunks))
+
+
+def row_payloads(header: BackupHeader, chunks: Iterable[Chunk]) -> Iterator[bytes]:
+    """Yield the payloads from the header to the trailer."""
+    rows: dict[str, int] = {}
+    yield header.pack()
+    for table, chunk in chunks:
+        rows[table] = rows.get(table, 0) + len(chunk)
+        yield pack_chunk(table, chunk)
+    yield pack({"rows": rows})
+
+
+def chained(format_number: int, payloads: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the bytes of a file with these payloads, in pieces of at most `SNAPSHOT_CHUNK_BYTES`."""
+    first_line = _FIRST_LINE % format_number
+    last = hashlib.sha256(first_line).digest()
+    yield first_line
+    gathered = bytearray()
+    for payload in payloads:
+        last = hashlib.sha256(last + payload).digest()
+        gathered += len(payload).to_bytes(LENGTH_BYTES, "big") + last + payload
+        while len(gathered) >= PIECE_BYTES:
+            yield bytes(gathered[: limits.SNAPSHOT_CHUNK_BYTES])
+            del gathered[: limits.SNAPSHOT_CHUNK_BYTES]
+    if gathered:
+        yield bytes(gathered)
+
+
+def save_and_verify(path: str | os.PathLike[str], content: Iterable[bytes]) -> Summary:
+    """Write a backup, and read it back even if it is incomplete. Raises as `save` and `verify` do."""
+    try:
+        save(path, content)
+    except BackupIncomplete:
+        verify(path)
+        raise
+    return verify(path)
 
 
 def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
     """Write a backup durably to a new file that only its owner can read and write.
 
     An empty file reserves the name first, so that nothing is ever overwritten. The complete content then replaces it.
-    After any error no file is left, even if the error comes from `content`.
+    After any error but `BackupIncomplete` no file is left, even if the error comes from `content`.
 
     Args:
         path: The file to create.
@@ -204,7 +274,22 @@ def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
         StorageFull: The file system has no room beyond the reserve that is left to the node.
         StorageFailed: The disk has failed.
         MissingPrivilege: This user may not write there.
+        BackupIncomplete: `content` has raised this after its last piece. The file is written and can be restored.
     """
+    incomplete: list[BackupIncomplete] = []
+
+    def up_to_the_end() -> Iterator[bytes]:
+        try:
+            yield from content
+        except BackupIncomplete as error:
+            incomplete.append(error)
+
+    _write(path, up_to_the_end())
+    if incomplete:
+        raise incomplete[0]
+
+
+def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
     target = Path(os.path.abspath(path))
     part = target.with_name(f".{target.name}.part")
     try:
@@ -245,6 +330,8 @@ class BackupReader(Closing):
         self._name = os.fspath(path)
         self.rows: dict[str, int] = {}
         """Table -> number of rows that were read."""
+        self.file_counts: dict[str, FileCounts] = {}
+        """The counts of each kind of files, once `files` has ended."""
         self.sum = b""
         """The sum of the last block that was read."""
         try:
@@ -274,29 +361,75 @@ class BackupReader(Closing):
         if self._trailer != {"rows": self.rows}:
             raise _damaged(self._name, "its trailer counts other rows")
 
+    def files(self) -> Iterator[StoredFile]:
+        """Yield the files, which follow the `chunks`. The pieces of one can be read until the next one is taken."""
+        if not self._has_files:
+            return
+        saved: dict[str, int] = {}
+        while True:
+            match self._unpacked(self._block()):
+                case {"kind": str(kind), "name": str(name), "sha256": bytes(digest), "size": int(size)}:
+                    content = self._content(name, digest, size)
+                    yield StoredFile(kind, name, content)
+                    for _ in content:  # What the caller has not read is verified all the same.
+                        pass
+                    saved[kind] = saved.get(kind, 0) + 1
+                case {"files": dict(counts)}:
+                    self._finish_files(counts, saved)
+                    return
+                case _:
+                    raise _damaged(self._name, "a block is malformed")
+
+    def _content(self, name: str, digest: bytes, size: int) -> Iterator[bytes]:
+        found = hashlib.sha256()
+        left = size
+        while left > 0:
+            piece = self._block()
+            found.update(piece)
+            left -= len(piece)
+            yield piece
+        if found.digest() != digest:
+            raise _damaged(self._name, f"the file {name!a} differs from its record")
+
+    def _finish_files(self, counts: dict[str, Any], saved: dict[str, int]) -> None:
+        try:
+            self.file_counts = {kind: FileCounts(**each) for kind, each in counts.items()}
+        except TypeError as error:
+            raise _damaged(self._name, "its last block is malformed") from error
+        if {kind: each.saved for kind, each in self.file_counts.items() if each.saved} != saved:
+            raise _damaged(self._name, "its last block counts other files")
+        self._check_end()
+
+    def _check_end(self) -> None:
+        if self._read(1):
+            raise _damaged(self._name, "there is data after its end")
+
+    def _unpacked(self, payload: bytes) -> Value:
+        try:
+            return unpack_chunk(payload) if payload[:1] == b"\x92" else unpack(payload)
+        except (FrameError, ValueError, TypeError) as error:
+            raise _damaged(self._name, "a block is malformed") from error
+
     def _read_header(self) -> None:
         begin = self._read(len(MAGIC))
-        if begin != MAGIC:
+        self._has_files = begin == _FIRST_LINE % FORMAT_WITH_FILES
+        if begin != MAGIC and not self._has_files:
             if newer := _ANY_FORMAT.match(begin):
                 raise BackupForeign(
-                    f"{self._name} has backup format {newer[1].decode()}, this program reads {FORMAT}",
+                    f"{self._name} has backup format {newer[1].decode()}, this program reads up to {FORMAT_WITH_FILES}",
                     subject=self._name,
                     remedy="restore it with the version that wrote it",
                 )
             raise _damaged(self._name, "it does not begin as one" if begin else "it is empty")
-        self.sum = hashlib.sha256(MAGIC).digest()
+        self.sum = hashlib.sha256(begin).digest()
         self.header = BackupHeader.unpack(self._block(), self._name)
 
     def _chunks(self) -> Iterator[Chunk]:
         while True:
-            payload = self._block()
-            try:
-                value: Value = unpack_chunk(payload) if payload[:1] == b"\x92" else unpack(payload)
-            except (FrameError, ValueError, TypeError) as error:
-                raise _damaged(self._name, "a block is malformed") from error
+            value = self._unpacked(self._block())
             if isinstance(value, dict):
-                if self._file.read(1):
-                    raise _damaged(self._name, "there is data after its end")
+                if not self._has_files:
+                    self._check_end()
                 self._trailer: dict[str, Any] = value
                 return
             yield value

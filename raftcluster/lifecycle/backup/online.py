@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import Rejected, Unavailable
+from raftcluster.extension import RecordedFiles
 from raftcluster.internal.host import Consistency
 from raftcluster.lifecycle.backup.file import BackupHeader, pieces
+from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
 from raftcluster.membership.api import facts_of
 from raftcluster.membership.tables import ClusterView
 from raftcluster.storage.ports import TableStore
@@ -32,13 +35,16 @@ def content(
     schema: Mapping[str, int],
     post: Callable[..., None],
     *,
+    directory: Path,
+    files: Sequence[RecordedFiles],
     consistency: Consistency = "linearizable",
     deadline: float = SECONDS,
 ) -> Iterator[bytes]:
     """Produce the bytes of a backup file. Any thread but the tick thread may call this.
 
     `node` is the content of node.json, and `post` records the event. The backup has everything that was acknowledged
-    before the call. With the consistency "local" it has everything that this node has applied.
+    before the call. With the consistency "local" it has everything that this node has applied. It also has the `files`
+    of these kinds, whose names wait in the data `directory` meanwhile.
 
     Raises:
         Unavailable: There is no quorum and `consistency` is not "local", or the state is not on the disk within
@@ -73,7 +79,7 @@ def content(
         snapshot.anchor,
         int(time.time()),
     )
-    return pieces(header, snapshot)
+    return pieces_with_files(header, snapshot, files, directory) if files else pieces(header, snapshot)
 
 
 def _checkpoint(replica: Replica) -> int:

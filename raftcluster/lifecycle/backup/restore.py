@@ -16,14 +16,16 @@ import os
 import shutil
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
+from itertools import groupby
 
 from raftcluster.errors import BackupDamaged, BackupForeign, StorageFailed
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
+from raftcluster.extension import RecordedFiles
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
@@ -91,7 +93,8 @@ def restore(
     """Create a new cluster of one node with the state in a backup.
 
     The cluster gets a new id and new certificates, so the former members have to join it. It has mail if the former
-    cluster had. The whole backup is verified before anything is changed. This starts no node.
+    cluster had, and the held messages if the backup was made `with_mail`. The whole backup is verified before anything
+    is changed. This starts no node.
 
     Args:
         path: The data directory of the new node. It must be empty or missing, unless an interrupted call has begun it.
@@ -122,14 +125,22 @@ def restore(
     check_address(*advertise)
     summary = verify(file)
     mail = all(machine.name in summary.schema for extension in load_mail() for machine in extension.machines)
-    everything = MachineSet(machines, choose_extensions(load_mail, mail, extensions))
+    chosen = choose_extensions(load_mail, mail, extensions)
+    everything = MachineSet(machines, chosen)
+    kinds = {kind.name: kind for each in chosen for kind in each.recorded_files}
     _check(summary, product, everything, features)
+    if unknown := sorted(summary.files.keys() - kinds.keys()):
+        raise BackupForeign(
+            f"{summary.path} has {unknown[0]}, which no extension of this program keeps",
+            subject=summary.path,
+            remedy=f"restore it with the program that ran there; {NAME_THE_APP}",
+        )
     node_id = str(uuid.uuid4())
     cluster_id = str(uuid.uuid4())
     with DataDirectory.begin(path, lambda root: (root / RESTORE).exists()) as directory:
         _clear(directory)
         machine_record.write(directory, machine_record.MachineRecord(summary.schema))
-        install(directory, file, summary.sha256)
+        install(directory, file, summary.sha256, kinds)
         with StoppedNode(directory, everything, ()) as state:
             former = state.view()
             if former.facts is None:
@@ -206,8 +217,13 @@ def _clear(directory: DataDirectory) -> None:
     (directory.path / "node.json").unlink(missing_ok=True)
 
 
-def install(directory: DataDirectory, file: str | os.PathLike[str], checksum: str) -> None:
-    """Fill the empty tables with the backup's rows. Raises `BackupDamaged` if the file has another checksum by now."""
+def install(
+    directory: DataDirectory, file: str | os.PathLike[str], checksum: str, kinds: Mapping[str, RecordedFiles]
+) -> None:
+    """Fill the empty tables with the backup's rows, and hand its files to their `kinds`, which are given by name.
+
+    Raises `BackupDamaged` if the file has another checksum by now.
+    """
     with BackupReader(file) as reader, closing(LmdbTableStore(directory.tables)) as store:
         index = reader.header.index
         anchor = reader.header.anchor
@@ -216,5 +232,8 @@ def install(directory: DataDirectory, file: str | os.PathLike[str], checksum: st
             raise StorageFailed(
                 "the rows were not installed", subject=str(directory.path), remedy="verify the backup, try again"
             )
+        for name, files in groupby(reader.files(), lambda each: each.kind):
+            if name in kinds:  # Otherwise the file has changed, which its checksum shows.
+                kinds[name].restore(directory.path, ((each.name, each.pieces) for each in files))
         if reader.sum.hex() != checksum:
             raise BackupDamaged(f"{file} has changed meanwhile", subject=os.fspath(file), remedy="try again")

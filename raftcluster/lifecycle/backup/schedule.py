@@ -2,6 +2,7 @@
 
 The names of the files say when the next one is due, so a backup that was missed while the node was down is made up for.
 An old file is deleted only after a new one was read back, and only if this node has written it in this cluster.
+The ending of a name says whether the file has mail, and whether it lacks some.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import shlex
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,10 +21,12 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config.local_keys import LocalConfig
-from raftcluster.errors import RaftclusterError, StorageRefusal, Unavailable
+from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusal, Unavailable
+from raftcluster.extension import RecordedFiles
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid, to_seconds
-from raftcluster.lifecycle.backup.file import save, verify
+from raftcluster.lifecycle.backup.file import Summary, save, summarize
+from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
 """The schedule is read at this interval, since the wall clock may be set. A failed backup waits as long."""
@@ -33,26 +36,36 @@ log = logging.getLogger("raftcluster.backup")
 
 KEY: Final = "local/raftcluster/backup-schedule"
 DAY: Final = 86_400
+_PLAIN: Final = ".backup"
+_WITH_MAIL: Final = ".mail.backup"
+_INCOMPLETE: Final = ".incomplete.backup"
 
 
 class _Schedule(NamedTuple):
     folder: str
     every: float
     keep: int
+    with_mail: bool
+
+    def stored(self) -> dict[str, Value]:
+        """Return the value of `KEY`. It names `with_mail` only if that is set, because version 0.2 refuses the key."""
+        return {name: value for name, value in self._asdict().items() if name != "with_mail" or value}
 
 
 def _checked(value: Value) -> _Schedule:
     """The schedule in a value of `KEY`. Raises `Rejected`."""
-    if not isinstance(value, dict) or set(value) != set(_Schedule._fields):
+    if not isinstance(value, dict) or {*value, "with_mail"} != set(_Schedule._fields):
         raise invalid(KEY, value, "use `raftcluster backup schedule`")
-    folder, every, keep = (value[name] for name in _Schedule._fields)
+    folder, every, keep, with_mail = (value.get(name, False) for name in _Schedule._fields)
     if not isinstance(folder, str) or not os.path.isabs(folder) or "\0" in folder:
         raise invalid("folder", folder, "give an absolute path")
     if not isinstance(every, (int, float)) or not 60 <= every <= 366 * DAY:
         raise invalid("every", every, "give a duration between a minute and a year, such as 6h or 1d")
     if type(keep) is not int or keep < 1:
         raise invalid("keep", keep, "keep at least 1")
-    return _Schedule(folder, every, keep)
+    if not isinstance(with_mail, bool):
+        raise invalid("with_mail", with_mail, "give True or False")
+    return _Schedule(folder, every, keep, with_mail)
 
 
 class ScheduledBackups:
@@ -65,23 +78,32 @@ class ScheduledBackups:
         self,
         local: LocalConfig,
         origin: str,
-        content: Callable[[], Iterator[bytes]],
+        content: Callable[[bool], Iterator[bytes]],
+        kinds: Sequence[RecordedFiles],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`origin` names the node and its cluster in the names of files. `content` makes a backup."""
+        """`origin` names the node and its cluster in the names of files.
+
+        `content` makes a backup, which has the files of these `kinds` if its argument `with_mail` is true.
+        """
         self._local = local
         self._content = content
+        self._kinds = kinds
         self._clock = clock
-        self._form = f"{origin}-%Y%m%dT%H%M%SZ.backup"
+        self._form = f"{origin}-%Y%m%dT%H%M%SZ"
         self._wake = threading.Event()
         self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._run, name="raftcluster-backup", daemon=True)
         self._is_open = False
         self._failure = ""
+        self._incomplete = ""
+        """The alarm's text while the newest backup lacks files."""
         self._has_waited = False
         local.guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
 
-    def schedule(self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7) -> dict[str, Value]:
+    def schedule(
+        self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = False
+    ) -> dict[str, Value]:
         """Write backups to a folder at regular times. The schedule replaces any former one, and outlasts restarts.
 
         Args:
@@ -89,6 +111,8 @@ class ScheduledBackups:
             every: The time between two backups, in seconds or as a text with a unit. The first is written at once,
                 unless the folder has one that is recent enough.
             keep: How many of the newest backups are kept.
+            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some raises the alarm
+                `backup` until the next one, and the newest one that lacks none is then kept as well.
 
         Returns:
             The new `status`.
@@ -98,7 +122,7 @@ class ScheduledBackups:
             StorageRefusal: The node cannot write to the folder.
         """
         seconds = to_seconds(every, "every") if isinstance(every, str) else every
-        wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep})
+        wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
         try:
             os.makedirs(wanted.folder, 0o700, exist_ok=True)
             tempfile.TemporaryFile(dir=wanted.folder).close()
@@ -109,7 +133,7 @@ class ScheduledBackups:
                 remedy="give it to the node's user: "
                 f"sudo install -d -m 700 -o {os.geteuid()} {shlex.quote(wanted.folder)}",
             ) from error
-        self._local.set(KEY, wanted._asdict())
+        self._local.set(KEY, wanted.stored())
         return self.status()
 
     def cancel(self) -> None:
@@ -129,7 +153,8 @@ class ScheduledBackups:
         with suppress(OSError):  # The thread reports it.
             files = self._files(wanted)
         due = max(self._clock(), _due(wanted, files))
-        return {**wanted._asdict(), "files": [each.name for each in files], "next": due, "failure": self._failure}
+        failure = self._failure or self._incomplete
+        return {**wanted._asdict(), "files": [each.name for each in files], "next": due, "failure": failure}
 
     aschedule = twin(schedule)
     acancel = twin(cancel)
@@ -137,7 +162,7 @@ class ScheduledBackups:
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code."""
-        return {"backup": failure} if (failure := self._failure) else {}
+        return {"backup": failure} if (failure := self._failure or self._incomplete) else {}
 
     def start(self) -> None:
         """Follow the stored schedule."""
@@ -171,6 +196,8 @@ class ScheduledBackups:
             try:
                 if wanted := self._stored():
                     pause = min(pause, self._follow(wanted))
+                else:
+                    self._incomplete = ""
                 self._failure = ""
                 self._has_waited = False
             except (RaftclusterError, OSError) as error:
@@ -190,30 +217,60 @@ class ScheduledBackups:
         now = self._clock()
         folder = Path(wanted.folder)
         files = self._files(wanted)
+        self._incomplete = _describe_incomplete(files) if wanted.with_mail else ""
         if (left := _due(wanted, files) - now) > 0:
             return left
         for each in folder.iterdir():  # A node that was killed has left these.
             name = each.name.removeprefix(".").removesuffix(".part")
             if self._time_of(name) is not None and (each.name == f".{name}.part" or not each.stat().st_size):
                 each.unlink()
-        file = folder / datetime.fromtimestamp(now, UTC).strftime(self._form)
-        with closing(self._pieces()) as pieces:
-            save(file, pieces)
+        file = self._write(folder, datetime.fromtimestamp(now, UTC).strftime(self._form), wanted.with_mail)
+        outdated = [*files, file][: -wanted.keep]
+        # The last complete backup may have the only copy of what an incomplete one lacks.
+        spared = [each for each in files if each.name.endswith(_WITH_MAIL)][-1:] if _is_incomplete(file) else []
+        for each in outdated:
+            if each not in spared:
+                each.unlink(missing_ok=True)
+        return 0.0
+
+    def _write(self, folder: Path, stem: str, with_mail: bool) -> Path:
+        """Write a backup, read it back, and return its path."""
+        file = folder / (stem + (_WITH_MAIL if with_mail else _PLAIN))
         try:
-            verify(file)
+            with closing(self._pieces(with_mail)) as pieces:
+                save(file, pieces)
+        except BackupIncomplete as error:
+            file = file.rename(folder / (stem + _INCOMPLETE))
+            sync_directory(folder)
+            log.error("%s: %s", file, error)
+        try:
+            summary = summarize(file, self._check_open)
         except RaftclusterError:
             file.unlink()
             raise
         log.info("backup written to %s", file)
-        for each in [*files, file][: -wanted.keep]:
-            each.unlink(missing_ok=True)
-        return 0.0
+        if not with_mail:
+            self._warn_of_files_left_out(summary)
+        return file
 
-    def _pieces(self) -> Generator[bytes]:
-        for piece in self._content():
-            if not self._is_open:
-                raise Unavailable("the node is closed", subject="backup")
+    def _warn_of_files_left_out(self, summary: Summary) -> None:
+        for kind in self._kinds:
+            if count := summary.rows.get(kind.table):
+                log.warning(
+                    "%s has the records of %d %s, but not their files: see `raftcluster backup schedule --with-mail`",
+                    summary.path,
+                    count,
+                    kind.name,
+                )
+
+    def _pieces(self, with_mail: bool) -> Generator[bytes]:
+        for piece in self._content(with_mail):
+            self._check_open()
             yield piece
+
+    def _check_open(self) -> None:
+        if not self._is_open:
+            raise Unavailable("the node is closed", subject="backup")
 
     def _files(self, wanted: _Schedule) -> dict[Path, float]:
         """Return this node's complete backups with their times, the oldest first.
@@ -224,11 +281,28 @@ class ScheduledBackups:
         return {each: at for each, at in times.items() if at and at <= self._clock() and each.stat().st_size}
 
     def _time_of(self, name: str) -> float | None:
-        try:
-            return datetime.strptime(name, self._form).replace(tzinfo=UTC).timestamp()
-        except ValueError:
-            return None
+        for ending in (_PLAIN, _WITH_MAIL, _INCOMPLETE):
+            with suppress(ValueError):
+                return datetime.strptime(name, self._form + ending).replace(tzinfo=UTC).timestamp()
+        return None
+
+
+def _is_incomplete(file: Path) -> bool:
+    return file.name.endswith(_INCOMPLETE)
+
+
+def _describe_incomplete(files: dict[Path, float]) -> str:
+    """Return the text of the alarm if the newest of these backups lacks files, and otherwise an empty text."""
+    newest = next(reversed(files), None)
+    if newest is None or not _is_incomplete(newest):
+        return ""
+    return (
+        f"the scheduled backup {newest} lacks held messages, which `raftcluster backup verify` names "
+        "(start the members that are down, or discard those messages; then delete the file, and a new one is written)"
+    )
 
 
 def _due(wanted: _Schedule, files: dict[Path, float]) -> float:
-    return max(files.values(), default=-wanted.every) + wanted.every
+    """Return the time of the next backup. One without mail does not count for a schedule with mail."""
+    times = [at for file, at in files.items() if not wanted.with_mail or file.name.endswith((_WITH_MAIL, _INCOMPLETE))]
+    return max(times, default=-wanted.every) + wanted.every

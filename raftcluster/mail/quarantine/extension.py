@@ -10,7 +10,9 @@ from raftcluster.extension import Extension, NodeContext, StreamService
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.mail.quarantine.backup import MessageFiles
 from raftcluster.mail.quarantine.copies import STREAM
+from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
 from raftcluster.mail.quarantine.machine import QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 
@@ -40,7 +42,7 @@ class QuarantineExtension(Extension):
 
     name = "quarantine"
     calls = CALLS
-    folders = (FOLDER,)
+    folders = (FOLDER, FORMER_FOLDER)
     audit_trails = (audit.QuarantineTrail(),)
     event_kinds = audit.EVENT_KINDS
 
@@ -50,12 +52,17 @@ class QuarantineExtension(Extension):
         self._parts = ExitStack()
         self.machines = (QuarantineMachine(),)
         self.held_mail: HeldMail | None = None
+        self._message_files = MessageFiles(FOLDER)
+        self.recorded_files = (self._message_files,)
+        self._former_mail: FormerMail | None = None
 
     def open(self, context: NodeContext) -> None:
         self.quarantine = Quarantine(context.host, lambda feature: context.node.members.enable_feature(feature))
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
             self._parts.callback(self.held_mail.close)
+            self._former_mail = FormerMail(context, self.held_mail.store)
+        self._message_files.open(context.host, self.held_mail)
 
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:
         from raftcluster.mail.quarantine.held_mail import HeldMail  # It imports smtplib, which takes long.
@@ -73,6 +80,9 @@ class QuarantineExtension(Extension):
         )
 
     def start(self) -> None:
+        if self._former_mail is not None:
+            self._former_mail.start()
+            self._parts.callback(self._former_mail.close)
         for thread in self.held_mail.threads if self.held_mail else ():
             thread.start()
             self._parts.callback(thread.close)
@@ -85,7 +95,8 @@ class QuarantineExtension(Extension):
         return self.held_mail.status() if self.held_mail else {}
 
     def alarms(self) -> Mapping[str, str]:
-        return self.held_mail.troubles() if self.held_mail else {}
+        parts = (self.held_mail, self._former_mail)
+        return {code: text for part in parts if part for code, text in part.troubles().items()}
 
     def unready_reason(self) -> str | None:
         return self.held_mail.unready_reason() if self.held_mail else None

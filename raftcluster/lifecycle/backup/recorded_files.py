@@ -1,0 +1,113 @@
+"""Puts the files that extensions keep beside their tables into a backup. `file` has the format.
+
+The rows of the backup say which files belong to it. Their names wait on the disk until all rows are written, so that
+neither does the memory grow with their number, nor do the tables keep old pages while the files are read.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tempfile
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import IO, BinaryIO, Final
+
+from raftcluster.codec import pack
+from raftcluster.errors import BackupIncomplete, StorageFailed
+from raftcluster.extension import RecordedFiles
+from raftcluster.lifecycle.backup.file import (
+    FORMAT_WITH_FILES,
+    PIECE_BYTES,
+    BackupHeader,
+    FileCounts,
+    chained,
+    row_payloads,
+)
+from raftcluster.storage.directory import refusals
+from raftcluster.storage.ports import Chunk, Snapshot
+
+NAMED_FILES: Final = 1_000
+"""A backup names this many of the files of each kind that it lacks. It counts all of them."""
+
+
+def pieces_with_files(
+    header: BackupHeader, snapshot: Snapshot, kinds: Sequence[RecordedFiles], directory: Path
+) -> Iterator[bytes]:
+    """Yield the bytes of a backup with the files of these `kinds`. The list of their names waits in `directory`.
+
+    This consumes and closes the snapshot. Any thread but the tick thread may call it.
+
+    Raises:
+        BackupIncomplete: A file is missing. This is raised after the last piece.
+    """
+    counts = {kind.name: FileCounts() for kind in kinds}
+
+    def payloads(listing: IO[str]) -> Iterator[bytes]:
+        yield from row_payloads(header, _listed(snapshot.chunks, kinds, listing))
+        listing.seek(0)
+        for line in listing:
+            number, name, digest = json.loads(line)
+            kind = kinds[number]
+            counts[kind.name] = yield from _file_payloads(kind, name, bytes.fromhex(digest), counts[kind.name])
+        yield pack({"files": {name: asdict(each) for name, each in counts.items()}})
+
+    with closing(snapshot.chunks), refusals(directory), tempfile.TemporaryFile("w+", dir=directory) as listing:
+        yield from chained(FORMAT_WITH_FILES, payloads(listing))
+    for name, each in counts.items():
+        if each.missing:
+            raise BackupIncomplete(
+                f"the backup is written, but {each.describe_missing(name)}",
+                subject=name,
+                remedy="start the members that are down, or back up at a host that has them; "
+                "`raftcluster backup verify --json` names more",
+            )
+
+
+def _listed(chunks: Iterator[Chunk], kinds: Sequence[RecordedFiles], listing: IO[str]) -> Iterator[Chunk]:
+    """Pass the chunks on, and write a line to `listing` for each file that their rows record."""
+    for table, rows in chunks:
+        for number, kind in enumerate(kinds):
+            if kind.table == table:
+                records = filter(None, (kind.file_of(key, value) for key, value in rows))
+                listing.writelines(json.dumps([number, name, digest.hex()]) + "\n" for name, digest in records)
+        yield table, rows
+
+
+def _file_payloads(
+    kind: RecordedFiles, name: str, digest: bytes, counts: FileCounts
+) -> Generator[bytes, None, FileCounts]:
+    """Yield the payloads of the first intact copy of a file, if there is one. Return `counts` with this file."""
+    for copy in kind.copies(name):
+        with copy:
+            if (size := _size_if_intact(copy, digest)) is not None:
+                yield pack({"kind": kind.name, "name": name, "sha256": digest, "size": size})
+                yield from _content(copy, name, digest)
+                return replace(counts, saved=counts.saved + 1, bytes=counts.bytes + size)
+    if not kind.is_recorded(name):
+        return replace(counts, removed=counts.removed + 1)
+    names = counts.missing_names if counts.missing >= NAMED_FILES else [*counts.missing_names, name]
+    return replace(counts, missing=counts.missing + 1, missing_names=names)
+
+
+def _size_if_intact(copy: BinaryIO, digest: bytes) -> int | None:
+    with suppress(OSError):
+        found = hashlib.sha256()
+        while piece := copy.read(PIECE_BYTES):
+            found.update(piece)
+        if found.digest() == digest:
+            return copy.tell()
+    return None
+
+
+def _content(copy: BinaryIO, name: str, digest: bytes) -> Iterator[bytes]:
+    """Yield the content of a copy that was intact a moment ago."""
+    found = hashlib.sha256()
+    copy.seek(0)
+    while piece := copy.read(PIECE_BYTES):
+        found.update(piece)
+        yield piece
+    if found.digest() != digest:
+        raise StorageFailed(f"the file {name} has changed while it was read", subject=name, remedy="check the disk")

@@ -1,0 +1,60 @@
+"""The held messages in a backup: which ones belong there, where their copies are, and how they are restored."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from raftcluster import codec
+from raftcluster.errors import Unavailable
+from raftcluster.extension import RecordedFiles
+from raftcluster.internal.host import Host
+from raftcluster.mail.quarantine.machine import MESSAGES, NAME, Content, UnknownMessage, read_message
+from raftcluster.mail.quarantine.store import MessageStore
+
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.held_mail import HeldMail
+
+
+class MessageFiles(RecordedFiles):
+    """The files of the held messages, which are in the data directory's `folder`."""
+
+    name = "held messages"
+    table = f"{NAME}.{MESSAGES}"
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+
+    def open(self, host: Host, held_mail: HeldMail | None) -> None:
+        """Join this to a node, which has no `held_mail` if it runs without the quarantine. `restore` needs neither."""
+        self._host = host
+        self._held_mail = held_mail
+
+    def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
+        *fields, _seal = codec.unpack(value)
+        content = Content(key, *fields)
+        is_kept_by_the_nodes = content.reference == key.hex()
+        return (content.reference, content.digest) if is_kept_by_the_nodes else None
+
+    def copies(self, name: str) -> Iterator[BinaryIO]:
+        if self._held_mail is None:
+            return
+        with suppress(OSError):
+            yield self._held_mail.store.open(name)
+        with suppress(OSError, Unavailable, UnknownMessage):
+            yield self._held_mail.copies.open(name)
+
+    def is_recorded(self, name: str) -> bool:
+        try:
+            self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(name)))
+        except UnknownMessage:
+            return False
+        return True
+
+    def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
+        store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.
+        for name, pieces in files:
+            store.put(name, b"".join(pieces))

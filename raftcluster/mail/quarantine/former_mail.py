@@ -1,0 +1,163 @@
+"""Sets aside the messages that a former cluster has held, and of which this one has never had a record.
+
+After a `restore` or a `recover`, a host may have files of mail that came later than the state from which the cluster
+was made. Without a record they would be deleted like discarded mail. They are moved to a folder of their own instead,
+and an alarm lasts until the administrator has emptied that.
+
+An id begins with the time of its message. So the later mail has the ids between the newest one that the cluster has
+inherited and its founding. A host that comes from another cluster may have gone on holding mail there, so the files
+that it had before it joined count as well.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import shutil
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftcluster import codec
+from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.extension import NodeContext
+from raftcluster.internal.background import Background
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.api import id_at
+from raftcluster.mail.quarantine.machine import ID_BYTES, NAME, STATES
+from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.storage.directory import sync_directory
+
+FORMER_FOLDER: Final = "quarantine-former"
+LOOK_SECONDS: Final = 2.0
+"""At this interval a node looks whether the folder has been emptied, and repeats a comparison that has failed."""
+COMPARE_SECONDS: Final = 1_200.0
+"""The files are compared at this interval, so that one which was copied in by hand is found before it is deleted."""
+
+log = logging.getLogger("raftcluster.quarantine")
+
+_KEY: Final = b"quarantine/inherited"
+"""The key of the local row with the `_Inheritance`."""
+_ROWS: Final = 100
+
+
+class _Inheritance(NamedTuple):
+    """What a host has noted when it first ran the quarantine in its present cluster. Times are in milliseconds."""
+
+    cluster_id: str
+    newest: str
+    """The greatest id that the cluster has inherited, or an empty text."""
+    founded_at: int
+    changed_at: int
+    """The time at which this host has come from another cluster, or 0."""
+
+
+class FormerMail(Background):
+    """Compares the files of `store` with the records as soon as the node has a quorum, and then now and again."""
+
+    def __init__(self, context: NodeContext, store: MessageStore) -> None:
+        super().__init__("former-mail")
+        self._context = context
+        self._store = store
+        self._folder = context.directory / FORMER_FOLDER
+        self._has_files = False
+        self._failure = ""
+        self._next_comparison = 0.0
+
+    def troubles(self) -> dict[str, str]:
+        """Return the alarms by their codes. Never waits."""
+        found = (
+            f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
+            "it cannot be released (deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files)"
+        )
+        text = self._failure or (found if self._has_files else "")
+        return {"quarantine-former": text} if text else {}
+
+    def _run(self) -> None:
+        while not self._closed.is_set():
+            if time.monotonic() >= self._next_comparison:
+                self._try_to_set_aside()
+            self._has_files = _has_files(self._folder)
+            self._closed.wait(LOOK_SECONDS)
+
+    def _try_to_set_aside(self) -> None:
+        try:
+            self._set_aside()
+        except RaftclusterError as error:
+            log.debug("the search for mail of a former cluster has to wait: %s", error)
+        except OSError as error:
+            self._failure = f"mail of a former cluster cannot be moved to {self._folder}: {error} (check the disk)"
+        else:
+            self._failure = ""
+            self._next_comparison = time.monotonic() + COMPARE_SECONDS
+
+    def _set_aside(self) -> None:
+        inheritance = self._inheritance()
+        founding = id_at(inheritance.founded_at)
+        end = max(founding, id_at(inheritance.changed_at))
+        later = [ident for ident in self._store.ids() if inheritance.newest < ident < end]
+        for start in range(0, len(later), _ROWS):
+            for ident in self._context.host.query(NAME, partial(_read_unrecorded, later[start : start + _ROWS])):
+                with suppress(FileNotFoundError):
+                    file = self._store.folder / ident
+                    if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
+                        self._move(file)
+            if self._closed.is_set():
+                return
+
+    def _inheritance(self) -> _Inheritance:
+        """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
+        node = self._context.node
+        query = partial(self._context.host.query, NAME)
+        query(lambda tables, now: None, consistency="linearizable", deadline=LOOK_SECONDS)
+        row = self._context.local.get(_KEY)
+        noted = _Inheritance(*codec.unpack(row)) if row else None
+        if noted is not None and noted.cluster_id == node.facts["cluster_id"]:
+            return noted
+        joined = {member.node_id: member.joined_at for member in node.members.list()}
+        if node.id not in joined:
+            raise Unavailable("this node is no member yet", subject=node.name)
+        founded_at = min(joined.values())
+        newest = query(partial(_read_newest_before, id_at(founded_at)))
+        found = _Inheritance(node.facts["cluster_id"], newest, founded_at, joined[node.id] if noted else 0)
+        self._context.local.put(_KEY, codec.pack(list(found)))
+        return found
+
+    def _move(self, file: Path) -> None:
+        if not self._folder.exists():
+            self._folder.mkdir(mode=0o700)
+            sync_directory(self._folder.parent)
+        shutil.move(file, self._folder / f"{file.name}.eml")
+        self._has_files = True
+        self._store.remove(file.name, written_before=math.inf)
+        log.warning("message %s has no record in this cluster, and was moved to %s", file.name, self._folder)
+
+
+def _has_files(folder: Path) -> bool:
+    with suppress(OSError), os.scandir(folder) as entries:
+        return any(entries)
+    return False
+
+
+def _read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
+    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
+
+
+def _read_newest_before(end: str, tables: ReadTables, now: int) -> str:
+    """Return the greatest recorded id below `end`, or "". Tables are only read forwards, so this bisects."""
+    newest = ""
+    low = 0
+    high = int(end, 16)
+    while low < high:
+        middle = (low + high) // 2
+        if rows := tables.scan(STATES, middle.to_bytes(ID_BYTES, "big"), bytes.fromhex(end), limit=1):
+            [(key, _)] = rows
+            newest = key.hex()
+            low = int(newest, 16) + 1
+        else:
+            high = middle
+    return newest

@@ -1,0 +1,222 @@
+"""Held mail in backups: it comes back whole, and what a backup or a restored cluster lacks is said."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import stat
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+import raftcluster
+from raftcluster import BackupDamaged, BackupIncomplete, Node, Service
+from raftcluster.cli.main import main
+from raftcluster.mail.quarantine import former_mail
+from raftcluster.mail.quarantine.envelope import Envelope
+from tests.support.clusters import Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually, free_ports
+from tests.support.smtp_server import SmtpServer
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+HOLDING: dict[str, Any] = {"quarantine": ("127.0.0.1", 0), "nameservers": "none"}
+WITHOUT_MAIL = "held mail is not in the backup, only its envelopes (messages: 1)"
+
+
+def address() -> tuple[str, int]:
+    return ("127.0.0.1", *free_ports(1))
+
+
+def message(subject: str, lines: int = 1) -> bytes:
+    body = b"".join(b"\xe4 %s\r\n" % os.urandom(30).hex().encode() for _ in range(lines))
+    return f"Subject: {subject}\r\n\r\n".encode() + body
+
+
+def hold(node: Node, content: bytes) -> str:
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("b@example.org")
+    assert node.keeper is not None
+    return node.keeper.hold(envelope, content)
+
+
+def file_of(node: Node, ident: str) -> Path:
+    return node.directory.path / "quarantine" / ident
+
+
+def restore(directory: Path, file: Path) -> str:
+    """Restore with the command, and return its warnings."""
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
+    done = run(directory, "restore", str(file), "--node", "new", "--listen", listen, "--no-firewall")
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=address())
+    with Service(tmp_path / "old", policy=None, ready_seconds=60, **HOLDING) as service:
+        yield service.node
+
+
+def test_restored_mail_is_fetched_by_another_host_and_released_byte_for_byte(node: Node, tmp_path: Path) -> None:
+    held = {hold(node, content): content for content in (message("small"), message("large", 10_000))}
+    file = tmp_path / "backup"
+    written = run(node.directory.path, "backup", "--with-mail", str(file))
+    assert written.returncode == 0
+    assert written.stderr == ""
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert "saved 2" in run(tmp_path, "backup", "verify", str(file)).stdout
+    assert "warning" not in restore(tmp_path / "new", file)
+
+    smtp = SmtpServer()
+    with smtp, Node.open(tmp_path / "new", **HOLDING) as first:
+        token = str(first.members.invite("second"))
+        own = first.members.get(first.id)
+        raftcluster.join(
+            tmp_path / "second", address=(own.host, own.port), token=token, node="second", listen=address()
+        )
+        with Node.open(tmp_path / "second", release=("127.0.0.1", smtp.port), **HOLDING) as second:
+            eventually(lambda: all(file_of(second, ident).exists() for ident in held))
+            for ident in held:
+                second.quarantine.release(ident, 1)
+    assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
+
+
+def test_a_backup_without_mail_says_so_at_every_step_if_mail_is_held(
+    node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    directory = node.directory.path
+    assert run(directory, "backup", str(tmp_path / "empty")).stderr == ""
+    hold(node, message("held"))
+    file = tmp_path / "backup"
+    assert WITHOUT_MAIL in run(directory, "backup", str(file)).stderr
+    assert file.read_bytes().startswith(b"raftcluster backup 1\n")
+    assert WITHOUT_MAIL in run(directory, "backup", "-").stderr
+    assert WITHOUT_MAIL in run(directory, "backup", "verify", str(file)).stderr
+    assert WITHOUT_MAIL in restore(tmp_path / "new", file)
+    assert WITHOUT_MAIL in run(directory, "backup", "schedule", str(tmp_path / "folder")).stderr
+    eventually(lambda: "1 held messages, but not their files" in caplog.text)
+
+
+def test_a_lost_message_is_named_and_the_backup_is_kept_but_no_success(node: Node, tmp_path: Path) -> None:
+    kept = hold(node, message("kept"))
+    lost = hold(node, message("lost"))
+    file_of(node, lost).write_bytes(b"damaged")
+    file = tmp_path / "backup"
+    piped = CliRunner().invoke(main, ["-C", str(node.directory.path), "backup", "--with-mail", "-"])
+    assert piped.exit_code == 19
+    assert lost in piped.stderr
+    file.write_bytes(piped.stdout_bytes)
+    verified = run(tmp_path, "backup", "verify", str(file), "--json")
+    assert verified.returncode == 19
+    assert json.loads(verified.stdout)["files"]["held messages"]["missing_names"] == [lost]
+    assert lost in restore(tmp_path / "new", file)
+    assert (tmp_path / "new" / "quarantine" / kept).read_bytes() == file_of(node, kept).read_bytes()
+
+    with pytest.raises(BackupIncomplete, match=lost):
+        node.backup(tmp_path / "second", with_mail=True)
+    assert raftcluster.backup.verify(tmp_path / "second").files["held messages"].saved == 1
+
+
+def test_a_message_that_this_host_lacks_is_fetched(tmp_path: Path) -> None:
+    with Cluster(tmp_path / "cluster", 2, quarantine=("127.0.0.1", 0)) as cluster:
+        ids = [hold(cluster[0], message(subject)) for subject in ("deleted", "damaged")]
+        deleted, damaged = (file_of(cluster[1], ident) for ident in ids)
+        eventually(lambda: deleted.exists() and damaged.exists())
+        deleted.unlink()
+        damaged.write_bytes(b"damaged")
+        assert cluster[1].backup(tmp_path / "backup", with_mail=True).files["held messages"].saved == 2
+
+
+def test_a_message_that_is_discarded_meanwhile_is_not_missed(node: Node, tmp_path: Path) -> None:
+    ident = hold(node, message("discarded"))
+    content = node.backup_content(with_mail=True)
+    node.quarantine.discard(ident)
+    file_of(node, ident).unlink(missing_ok=True)
+    raftcluster.backup.save(tmp_path / "backup", content)
+    assert raftcluster.backup.verify(tmp_path / "backup").files["held messages"].removed == 1
+
+
+def test_damage_anywhere_in_the_mail_is_found(node: Node, tmp_path: Path) -> None:
+    hold(node, message("held"))
+    whole = b"".join(node.backup_content(with_mail=True))
+    places = range(whole.rindex(b"rows"), len(whole))
+    cut = [whole[:place] for place in places[::7]]
+    changed = [whole[:place] + bytes([whole[place] ^ 1]) + whole[place + 1 :] for place in places[::7]]
+    for content in (*cut, *changed, whole + b"\0", whole.replace(b"backup 2\n", b"backup 1\n")):
+        (tmp_path / "backup").write_bytes(content)
+        with pytest.raises(BackupDamaged):
+            raftcluster.backup.verify(tmp_path / "backup")
+
+
+def test_a_schedule_keeps_its_last_complete_backup_beside_an_incomplete_one(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def wait_for(*endings: str) -> None:
+        eventually(lambda: [name.partition("Z.")[2] for name in node.backups.status()["files"]] == list(endings))
+
+    def pass_days(days: int) -> None:
+        monkeypatch.setattr(node.backups, "_clock", lambda: 2e9 + days * 86_400)
+
+    ident = hold(node, message("held"))
+    folder = tmp_path / "folder"
+    pass_days(0)
+    node.backups.schedule(folder, keep=1)
+    wait_for("backup")
+    assert run(node.directory.path, "backup", "schedule", "--with-mail").stderr == ""
+    wait_for("mail.backup")
+
+    file_of(node, ident).unlink()
+    pass_days(1)
+    node.backups.schedule(folder, every="12h", keep=1, with_mail=True)
+    wait_for("mail.backup", "incomplete.backup")
+    eventually(lambda: "lacks held messages" in node.status()["alarms"].get("backup", ""))
+
+    node.quarantine.discard(ident)
+    pass_days(2)
+    run(node.directory.path, "backup", "schedule", "--every", "6h")
+    wait_for("mail.backup")
+    eventually(lambda: "backup" not in node.status()["alarms"])
+
+
+@pytest.mark.parametrize("way", ["copied", "rejoined"])
+def test_mail_that_is_later_than_the_backup_is_set_aside_with_an_alarm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    raftcluster.init(old, cluster="mail", node="mx1", listen=address())
+    content = message("later")
+    with Node.open(old, **HOLDING) as node:
+        earlier = hold(node, message("earlier"))
+        node.backup(tmp_path / "backup")
+        eventually(lambda: node.quarantine.new_id()[:12] > earlier[:12], what="the time in new ids has advanced")
+        if way == "rejoined":  # The former cluster goes on holding mail after the restore.
+            restore(new, tmp_path / "backup")
+            eventually(lambda: node._storage.local.get(former_mail._KEY), what="the host has noted its cluster")
+        later = hold(node, content)
+    if way == "copied":
+        restore(new, tmp_path / "backup")
+        shutil.copytree(old / "quarantine", new / "quarantine")
+
+    with ExitStack() as running:
+        node = running.enter_context(Node.open(new, **HOLDING))
+        if way == "rejoined":
+            own = node.members.get(node.id)
+            raftcluster.rejoin(old, address=(own.host, own.port), token=str(node.members.invite("mx1")))
+            node = running.enter_context(Node.open(old, **HOLDING))
+        eventually(lambda: "quarantine-former" in node.status()["alarms"])
+        assert node.quarantine.headers(earlier) == [("Subject", "earlier")]
+        (aside,) = (node.directory.path / "quarantine-former").iterdir()
+        assert aside.name == f"{later}.eml"
+        assert aside.read_bytes() == content
+        aside.unlink()
+        eventually(lambda: "quarantine-former" not in node.status()["alarms"])
