@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import io
 import os
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from PIL import Image
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.monitoring import chromium
 from tests.monitoring.chromium import MARKUP, assert_accessible
@@ -104,21 +105,102 @@ def test_markup_stays_text_and_one_key_acts(page: Page, web: WebClient, cluster:
 
 def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
     first, second, third = cluster.nodes
-    hold(second.lmtp, "billing@supplier.example", ["ann@example.org"], "Invoice for November")
-    hold(third.lmtp, "prize@lottery.example", ["ann@example.org"], "You have WON <b>1,000,000</b> dollars")
-    hold(third.lmtp, "office@school.example", ["ann@example.org"], "Parents’ evening on Thursday")
+    ann = ["ann@example.org"]
+    supplier = "Supplier Ltd <billing@supplier.example>"
+    score = "X-Spam-Status: Yes, score=6.4"
+    hold(second.lmtp, "b-7f3a91@mailer.example", ann, "Invoice for November", shown=supplier, mark=score)
+    hold(third.lmtp, "scan@copier.example", ann, "Your scanned document", mark="X-Virus: Doc.Dropper.Agent")
+    hold(
+        third.lmtp,
+        "prize@lottery.example",
+        ann,
+        "You have WON 1,000,000 dollars",
+        mark="X-Spam-Status: Yes, score=14.2",
+    )
+    hold(third.lmtp, "office@school.example", ["ann+school@example.org"], "Parents’ evening on Thursday")
     for node in (first, second):
         ask(node, sender="tickets@railway.example", recipient="ann@example.org", client_address="198.51.100.7")
-    page.set_viewport_size({"width": 1000, "height": 600})
+    page.set_viewport_size({"width": 1100, "height": 600})
     sign_in(page, web, "helpdesk")
-    held, _ = search(page, web, "ann@example.org", 3, 1)
-    expect(held).to_contain_text(["evening", "WON", "Invoice"])
+    held, _ = search(page, web, "ann@example.org", 4, 1)
+    expect(held).to_contain_text(["evening", "WON", "Malware", "Invoice"])
     held.last.get_by_role("button").click()
     expect(held.last).to_contain_text("Released by helpdesk")
+    held.first.get_by_role("checkbox").check()
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
-    shot.quantize(128).save(picture, optimize=True)
+    shot.quantize(128, Image.Quantize.FASTOCTREE).save(picture, optimize=True)
     assert picture.stat().st_size < 60_000
+
+
+def test_the_page_opens_on_the_newest_and_releases_many(
+    page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer, tmp_path: Path
+) -> None:
+    port = cluster.nodes[0].lmtp
+    hold(port, "a@example.net", ["mo@example.org"], "Rota: infected", mark="X-Virus-Status: Infected (Test)")
+    hold(port, "b@example.net", ["mo@example.org"], "Rota: discarded meanwhile")
+    shown = "A very long name " * 20 + "<real@sender.example>"
+    hold(port, "c@example.net", ["mo@example.org", "pia@example.org"], "Rota: " + "and so on " * 75, shown=shown)
+    sign_in(page, web, "ann")
+    held = page.locator("#held-mails li")
+    expect(held.first).to_contain_text("Rota: and so on")
+    expect(page.locator("#desk")).to_contain_text("nothing of mail that was rejected")
+
+    page.get_by_label("Subject").fill("rota:")
+    page.keyboard.press("Enter")
+    expect(page.locator("#held-mails-note")).to_have_text("4 mails.")
+    expect(held.first).to_contain_text("… <real@sender.example>")
+    expect(held.first).to_contain_text("c@example.net")
+    expect(held.last).to_contain_text("Malware")
+    expect(held.last.locator("button, input")).to_have_count(0)
+
+    web.control.quarantine.discard(web.desk("held", subject="discarded meanwhile")["mails"][0]["id"])
+    before = len(smtp.taken)
+    page.locator("#held-card").get_by_label("Select all shown").check()
+    page.get_by_role("button", name="Release 3 selected").click()
+    expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 failed: see below.")
+    expect(held).to_contain_text(["Handed to the mail server for mo@", "for pia@", "no longer held", "Only the admin"])
+    recipients = [line for each in smtp.taken[before:] for line in each.commands if line.startswith(b"RCPT")]
+    assert recipients == [b"RCPT TO:<mo@example.org>", b"RCPT TO:<pia@example.org>"]
+
+    page.set_viewport_size({"width": 375, "height": 667})
+    page.screenshot(path=tmp_path / "phone.png", full_page=True)
+    assert held.first.get_by_role("heading").bounding_box()["height"] < 60
+    assert held.first.bounding_box()["height"] < 667 / 2
+    assert_accessible(page)
+
+
+def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer) -> None:
+    hold(cluster.nodes[0].lmtp, "all@staff.example", [f"staff{n}@example.org" for n in range(3)], "To all")
+    sign_in(page, web, "ann")
+    search(page, web, "staff.example", 3, 0)
+    before = len(smtp.taken)
+    stopped = threading.Event()
+    smtp.before["DATA"] = lambda: stopped.wait(60)
+    page.locator("#held-card").get_by_label("Select all shown").check()
+    page.get_by_role("button", name="Release 3 selected").click()
+    page.get_by_role("button", name="Stop").click()
+    stopped.set()
+    expect(page.locator("#held-outcome")).to_have_text("1 of 3 released. 2 not tried.")
+    assert len(smtp.taken) == before + 1
+
+
+def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: Cluster) -> None:
+    """A search that takes seconds needs very many mails, so the node's first answer is made an unfinished one."""
+    sign_in(page, web, "ann")
+    expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
+    requests: list[Route] = []
+    page.route("**/desk/held", lambda route: requests.append(route))
+    page.get_by_label("Subject").fill("no such subject")
+    page.keyboard.press("Enter")
+    eventually(lambda: page.title() and requests)
+    requests[0].fulfill(json={**web.desk("held", subject="no such subject"), "next": "f" * 32, "progress": 0.42})
+    expect(page.locator("#held-mails-note")).to_have_text("Searching… 42 %")
+    expect(page.get_by_role("progressbar")).to_have_js_property("value", 0.42)
+    eventually(lambda: page.title() and len(requests) == 2)
+    requests[1].continue_()
+    expect(page.locator("#held-mails-note")).to_have_text("None found.")
+    expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
 def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster) -> None:

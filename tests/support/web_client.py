@@ -56,10 +56,12 @@ class WebClient:
         return sum(each.value for each in samples if labels.items() <= each.labels.items())
 
 
-def hold(port: int, sender: str, recipients: list[str], subject: str) -> None:
-    """Hand a mail to the quarantine at `port`, as Postfix does."""
+def hold(
+    port: int, sender: str, recipients: list[str], subject: str, *, shown: str = "", mark: str = "X-Spam: Yes"
+) -> None:
+    """Hand a mail to the quarantine at `port`, as Postfix does. `shown` is a From header that is not the sender."""
     encoded = Header(subject).encode(linesep="\r\n")
-    message = f"From: {sender}\r\nSubject: {encoded}\r\nX-Spam: Yes\r\n\r\nthe body\r\n"
+    message = f"From: {shown or sender}\r\nSubject: {encoded}\r\n{mark}\r\n\r\nthe body\r\n"
     with closing(smtplib.LMTP("127.0.0.1", port, local_hostname="mx.test", timeout=60)) as lmtp:
         lmtp.ehlo()
         assert lmtp.docmd(f"MAIL FROM:<{sender}>")[0] == 250

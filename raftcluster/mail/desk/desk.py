@@ -1,7 +1,7 @@
 """The help desk: find waiting and held mail, let it through, and release it.
 
 All its texts are for people who do not run the cluster. Greylist records and envelopes are replicated, so the node
-searches its own tables for the mail of all hosts. A search is a scan, in steps that take turns with checks. Changes
+searches its own tables for the mail of all hosts. A search goes in steps that take turns with checks. Changes
 name a record, never an address: the desk acts only on mail that has arrived.
 """
 
@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
@@ -28,8 +28,11 @@ from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern,
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
-from raftcluster.mail.quarantine.api import Details, Quarantine, id_at, original_address
+from raftcluster.mail.quarantine.api import Quarantine, RecipientState
+from raftcluster.mail.quarantine.delivery import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
+from raftcluster.mail.quarantine.matching import original_address
+from raftcluster.mail.quarantine.search import FoundMessage
 from raftcluster.mail.text import printable
 from raftcluster.status import NodeStatus, has_leader
 
@@ -51,13 +54,17 @@ log = logging.getLogger("raftcluster.web")
 
 Row = dict[str, Value]
 
-_HOUR_MS: Final = 3_600_000
+_TERM_CHARACTERS: Final = 320
+_EXTENSION: Final = re.compile(r"(?<=[^+@])\+[^@]*(?=@)")
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
 _ADMINISTRATOR: Final = "Ask the mail administrator."
 _WORDS: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
     Claimed: "This mail is being released right now. Search again in two minutes.",
-    DeliveryFailed: "The mail server could not deliver it; the mail is still held. Try again later.",
+    DeliveryDeferred: "The mail server cannot take it just now; the mail is still held. Try again in a few minutes, "
+    "and tell the mail administrator if this lasts.",
+    DeliveryFailed: "The mail server has refused this mail or cannot read it; the mail is still held. "
+    f"Trying again will not help. {_ADMINISTRATOR}",
     Tampered: f"The stored mail is damaged. {_ADMINISTRATOR}",
     Unavailable: "Too few mail servers are reachable, so nothing was done. Try again in a few minutes.",
     OutcomeUnknown: "It is not certain whether this has worked. Search again in two minutes before you repeat it.",
@@ -68,6 +75,18 @@ _WORDS: Final[dict[type[RaftclusterError], str]] = {
 
 class Declined(Rejected):
     """A refusal that is worded for the help desk already."""
+
+
+class _Part(NamedTuple):
+    """What one step of a search has found."""
+
+    rows: list[Row]
+    next: str
+    """The position at which the search goes on. It is empty at the end."""
+    progress: float
+    """The share of the search that is done, from 0 to 1."""
+    unread: int = 0
+    """This many held mails may fit, but this host cannot read their headers."""
 
 
 class Desk:
@@ -83,10 +102,12 @@ class Desk:
         self._status = status
         self._running = 0
         self._turn = threading.Lock()
+        self._rest_until = 0.0
+        """No step of a search begins before this monotonic time, so that searches keep to their share."""
         self.calls: dict[str, Callable[..., Row]] = {
             "session": lambda author: {"cluster": status()["cluster"], "name": author},
-            "waiting": partial(self._search, self._waiting_page),
-            "held": partial(self._search, self._held_page),
+            "waiting": self._waiting,
+            "held": self._held,
             "headers": self._headers,
             "let-through": self._let_through,
             "release": self._release,
@@ -109,34 +130,45 @@ class Desk:
         except Declined:
             raise
         except RaftclusterError as error:
-            log.warning("help desk: %s for %s: %s", name, author, printable(str(error)))
+            what = f"{name} {arguments['id']}" if "id" in arguments else name
+            log.warning("help desk: %s for %s: %s", printable(what), printable(author), printable(str(error)))
             words = next(words for kind, words in _WORDS.items() if isinstance(error, kind))
             raise (Declined if isinstance(error, Rejected) else Unavailable)(words) from error
         finally:
             self._running -= 1
 
-    def _search(
-        self, page: Callable[[_Search, str], tuple[list[Row], str]], author: str, address: str, after: str = ""
-    ) -> Row:
-        """Return a part of the result: its `mails`, the `after` for the `next` part, and a `warning`."""
-        search = _Search(address)
+    def _search(self, step: Callable[[str], _Part], after: str) -> Row:
+        """Return some `mails`, the `after` for the `next` call, the `progress`, the number `unread` and a `warning`."""
         mails = list[Row]()
+        unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS
         while True:
-            with self._turn:
-                begun = time.monotonic()
-                found, after = page(search, after)
-                pause = (time.monotonic() - begun) * (1 / DESK_SEARCH_SHARE - 1)
-                time.sleep(min(pause, DESK_SEARCH_SECONDS) if after else 0)
-            mails += found
+            part = self._in_turn(step, after)
+            mails += part.rows
+            unread += part.unread
+            after = part.next
             if not after or len(mails) >= DESK_ROWS or time.monotonic() >= end:
                 break
         warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
-        return {"mails": mails, "next": after, "warning": warning}
+        return {"mails": mails, "next": after, "progress": part.progress, "unread": unread, "warning": warning}
+
+    def _in_turn(self, step: Callable[[str], _Part], after: str) -> _Part:
+        """Make one step of a search, when the rest that the step before has earned is over."""
+        with self._turn:
+            time.sleep(max(0.0, self._rest_until - time.monotonic()))
+            begun = time.monotonic()
+            part = step(after)
+            ended = time.monotonic()
+            rest = (ended - begun) * (1 / DESK_SEARCH_SHARE - 1)
+            self._rest_until = ended + (min(rest, DESK_SEARCH_SECONDS) if part.next else 0)
+            return part
 
     # --- Waiting mail
 
-    def _waiting_page(self, search: _Search, after: str) -> tuple[list[Row], str]:
+    def _waiting(self, author: str, address: str, after: str = "") -> Row:
+        return self._search(partial(self._waiting_part, _Search(_typed_address(address))), after)
+
+    def _waiting_part(self, search: _Search, after: str) -> _Part:
         settings = self._greylist.settings()
         if settings.privacy:
             raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {_ADMINISTRATOR}")
@@ -151,7 +183,8 @@ class Desk:
                 rows.append({**row, **self._waiting_row(record, triplet), "key": key.hex()})
             elif time.time() - record.last / 1000 < settings.window:  # The retry may have come from another network.
                 rows.append(row)
-        return rows, page["next"]
+        # The keys are hashes, so the first two bytes of one tell how far the scan has come.
+        return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
 
     def _waiting_row(self, record: Record, triplet: Triplet) -> Row:
         rule = self._rule(triplet)
@@ -195,59 +228,64 @@ class Desk:
 
     # --- Held mail
 
-    def _held_page(self, search: _Search, after: str) -> tuple[list[Row], str]:
-        """Return some rows of held mail, and the position at which to go on.
+    def _held(self, author: str, address: str = "", subject: str = "", after: str = "") -> Row:
+        """Search the held mail, newest first. Without an address and a subject, all of it is found."""
+        if len(subject) > _TERM_CHARACTERS:
+            raise Declined("Type only a few words of the subject.")
+        address = _typed_address(address) if address.strip() else ""
+        return self._search(partial(self._held_part, address, subject.strip()), after)
 
-        The list runs forwards, but people look for recent mail. So it is read in periods that go back in time, each
-        twice as long as the one before.
-        """
-        now = int(time.time() * 1000)
-        if after and not re.fullmatch(r"\d{1,14}:\w+:\w+", after, re.ASCII):
-            raise Declined(_MALFORMED)
-        start, last, position = after.split(":") if after else (str(now - _HOUR_MS), "z", id_at(now - _HOUR_MS))
-        pages = [self._quarantine.list(position, address=each) for each in search.spellings]
+    def _held_part(self, address: str, subject: str, after: str) -> _Part:
+        page = self._quarantine.search(after, address=address, subject=subject)
         rows = list[Row]()
-        position = pages[0].next
-        for ident in sorted({each.id for page in pages for each in page.messages if each.id <= last}):
+        for message in page.messages:
             with suppress(UnknownMessage):
-                rows += _held_rows(self._quarantine.show(ident), search)
-            if len(rows) >= DESK_ROWS:
-                position = ident
-                break
-        if "" < position < last:
-            return rows, f"{start}:{last}:{position}"
-        earlier = max(0, int(start) - max(now - int(start), _HOUR_MS))
-        return rows, f"{earlier}:{id_at(int(start))}:{id_at(earlier)}" if int(start) else ""
+                recipients = self._quarantine.show(message.id).recipients
+                rows += [_held_row(message, recipients[number - 1]) for number in message.numbers]
+            if len(rows) >= DESK_ROWS and message is not page.messages[-1]:  # One mail can have a thousand rows.
+                return _Part(rows, message.id, page.progress, page.unread)
+        return _Part(rows, page.next, page.progress, page.unread)
 
     def _headers(self, author: str, id: str) -> Row:
         headers = self._quarantine.headers(id)
         return {"text": "\n".join(printable(f"{name}: {' '.join(value.split())}") for name, value in headers)}
 
     def _release(self, author: str, id: str, number: int) -> Row:
+        if self._quarantine.is_malware(id):
+            log.warning("help desk: release %s for %s: a filter calls it malware", printable(id), printable(author))
+            raise Declined("A filter calls this mail malware. Only the mail administrator can release it.")
         try:
             recipient = self._quarantine.release(id, number, author=author, deadline=DESK_CHANGE_SECONDS)
         except AlreadyDelivered:
             recipient = self._quarantine.show(id).recipients[number - 1]
-            return {"state": _released(recipient.author), "text": "It was released already, and is not sent again."}
-        return {"state": _released(author), "text": f"The mail is on its way to {printable(recipient.address)}."}
+            return {
+                "state": _released(recipient.author),
+                "text": "It was released already, and is not sent again. If it has not arrived, ask the mail "
+                "administrator.",
+            }
+        return {"state": _released(author), "text": f"Handed to the mail server for {printable(recipient.address)}."}
+
+
+def _typed_address(text: str) -> str:
+    """Return what is searched for: the typed address without a name before it, and without its extension."""
+    text = text.strip()
+    if text.endswith(">") and "@" in text:
+        text = text.rpartition("<")[2].removesuffix(">").strip()
+    if not 3 <= len(text) <= _TERM_CHARACTERS:
+        raise Declined("Type an address, or at least three characters of one.")
+    return _EXTENSION.sub("", text)
 
 
 class _Search(Selection):
-    """The addresses that contain a text, in any case and in either spelling of a domain."""
+    """The addresses that contain a text, in any case, with any extension and in either spelling of a domain."""
 
     def __init__(self, text: str) -> None:
-        text = text.rpartition("<")[2].removesuffix(">") if text.endswith(">") and "@" in text else text
-        if not 3 <= len(text := text.strip()) <= 320:
-            raise Declined("Type an address, or at least three characters of one.")
-        self.spellings = spellings_of(text)
         # Records have a sender in normal form, without its numbers and tags.
-        self._parts = {
-            _folded(form) for each in self.spellings for form in (to_bytes(each), normal_sender(each)) if form
-        }
+        parts = {_folded(form) for each in spellings_of(text) for form in (to_bytes(each), normal_sender(each)) if form}
+        self._pattern = re.compile("|".join(re.escape(part).replace("@", r"(?:\+[^@]*)?@", 1) for part in parts))
 
     def is_in(self, address: bytes) -> bool:
-        folded = _folded(address)
-        return any(part in folded for part in self._parts)
+        return self._pattern.search(_folded(address)) is not None
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         triplet = triplet_of(packed) if self.is_in(packed) else None
@@ -267,30 +305,26 @@ def _sender_pattern(sender: bytes) -> str:
     raise Declined("This mail has no ordinary sender address, so it must wait. It arrives if its server tries again.")
 
 
-def _held_rows(message: Details, search: _Search) -> list[Row]:
-    """Return a row for each recipient that is searched for, or for all of them if the sender is."""
-    rows: list[Row] = []
-    for each in message.recipients:
-        original = original_address(each.orcpt)
-        if any(map(search.is_in, (message.sender, each.address, original))):
-            is_done = each.state == "delivered"
-            rows.append(
-                {
-                    "mail": f"{message.id}/{each.number}",
-                    "id": message.id,
-                    "number": each.number,
-                    "time": message.captured,
-                    "node": message.node,
-                    "size": message.size,
-                    "subject": printable(message.reason),
-                    "sender": printable(message.sender),
-                    "recipient": printable(each.address),
-                    "original": printable(original) if original.lower() != each.address.lower() else "",
-                    "state": _released(each.author) if is_done else "",
-                    "is_done": is_done,
-                }
-            )
-    return rows
+def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:
+    original = original_address(recipient.orcpt)
+    is_done = recipient.state == "delivered"
+    return {
+        "mail": f"{message.id}/{recipient.number}",
+        "id": message.id,
+        "number": recipient.number,
+        "time": message.captured,
+        "node": message.node,
+        "size": message.size,
+        "subject": printable(message.subject),
+        "from_header": printable(message.from_header),
+        "sender": printable(message.sender),
+        "recipient": printable(recipient.address),
+        "original": printable(original) if original.lower() != recipient.address.lower() else "",
+        "why": printable(message.why),
+        "malware": message.malware,
+        "state": _released(recipient.author) if is_done else "",
+        "is_done": is_done,
+    }
 
 
 def _released(author: str) -> str:

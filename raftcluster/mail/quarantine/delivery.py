@@ -35,6 +35,10 @@ _BLOCK: Final = 256 * 1024
 _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
 
 
+class DeliveryDeferred(DeliveryFailed):
+    """The server is not reachable or has asked for patience, so a later release may work without any change."""
+
+
 class _Declarations(NamedTuple):
     """What the command MAIL says about a message."""
 
@@ -89,7 +93,7 @@ class SmtpDelivery:
         try:
             smtp = self._connect()
         except (OSError, smtplib.SMTPException) as error:
-            raise DeliveryFailed(
+            raise DeliveryDeferred(
                 f"cannot connect to the server: {error}", subject="smtp", remedy="release it again"
             ) from error
         try:
@@ -156,11 +160,11 @@ def _deliver(
         for block in _stuffed_blocks(message):
             smtp.send(block)
     except (OSError, smtplib.SMTPException) as error:
-        raise DeliveryFailed(
+        raise DeliveryDeferred(
             f"the server did not accept the message: {error}", subject="smtp", remedy="release it again"
         ) from error
     if left() <= 0:
-        raise DeliveryFailed("the delivery took too long and was aborted", subject="smtp", remedy="release it again")
+        raise DeliveryDeferred("the delivery took too long and was aborted", subject="smtp", remedy="release it again")
     try:
         smtp.send(b".\r\n")
         if smtp.sock is not None:
@@ -205,7 +209,6 @@ def _check_reply(wanted: int, code: int, text: bytes) -> str:
     """The reply as text. Raises `DeliveryFailed` unless its first digit is the wanted one (RFC 5321, 4.2)."""
     reply = f"{code} {text.decode('utf-8', 'backslashreplace')}"
     if code // 100 != wanted // 100:
-        raise DeliveryFailed(
-            f"the server did not accept the message: {reply}", subject="smtp", remedy="see the server's answer"
-        )
+        kind = DeliveryDeferred if code // 100 == 4 else DeliveryFailed
+        raise kind(f"the server did not accept the message: {reply}", subject="smtp", remedy="see the server's answer")
     return reply

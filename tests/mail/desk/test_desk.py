@@ -160,15 +160,74 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
     headers = web.desk("headers", id=row["id"])["text"]
     assert headers.endswith("\nX-Spam: Yes") and "the body" not in headers
     smtp.answers["RCPT"] = "451 later"
-    assert "still held" in web.desk("release", id=row["id"], number=2)
+    assert "still held. Try again in a few minutes" in web.desk("release", id=row["id"], number=2)
+    smtp.answers["RCPT"] = "530 Must issue a STARTTLS command first"
+    assert "still held. Trying again will not help" in web.desk("release", id=row["id"], number=2)
     smtp.answers.clear()
-    assert "on its way to fay@example.org" in web.desk("release", id=row["id"], number=2)["text"]
+    assert "Handed to the mail server for fay@example.org" in web.desk("release", id=row["id"], number=2)["text"]
     assert "released already" in web.desk("release", id=row["id"], number=2)["text"]
     [session] = smtp.taken
     assert b"RCPT TO:<fay@example.org>" in session.commands
     assert [each["state"] for each in found(web, "held", "eve@")] == ["", "Released by Ann Müller"]
     web.control.quarantine.discard(row["id"])
     assert "no longer held" in web.desk("release", id=row["id"], number=1)
+
+
+def test_held_mail_is_found_by_what_its_recipient_sees(web: WebClient, lmtp: int) -> None:
+    shown = "Supplier Ltd <billing@supplier.example>"
+    hold(lmtp, "0a1b2c@bounces.example", ["dora+shop@example.org"], "Your order of May", shown=shown)
+    [row] = found(web, "held", "billing@supplier.example")
+    assert row["from_header"] == shown
+    assert row["sender"] == "0a1b2c@bounces.example"
+    assert row["why"] == "X-Spam: Yes"
+    for typed in (shown, "supplier ltd", "bounces.example", "dora@example.org", "dora+other@example.org"):
+        assert found(web, "held", typed) == [row]
+    assert web.desk("held", subject="ORDER of")["mails"] == [row]
+    assert web.desk("held", address="dora@", subject="June")["mails"] == []
+    assert row in web.desk("held")["mails"]
+
+
+def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebClient, lmtp: int) -> None:
+    hold(lmtp, "uli+caf_=uli=example.org@webmail.example", ["uli@example.org"], "", shown="Club <news@club.example>")
+    hold(lmtp, "", ["uli@example.org"], "Undelivered", shown="MAILER-DAEMON@relay.example")
+    assert len(found(web, "held", "news@club.example")) == 1
+    assert len(found(web, "held", "uli@webmail.example")) == 1
+    assert [each["sender"] for each in found(web, "held", "mailer-daemon")] == [""]
+
+
+def test_waiting_mail_is_found_without_its_extension(service: Service, web: WebClient) -> None:
+    check(service.node, "shop@example.net", "nora+shop@example.org")
+    for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):
+        assert [each["recipient"] for each in found(web, "waiting", typed)] == ["nora+shop@example.org"]
+    assert found(web, "waiting", "nor@example.org") == []
+
+
+def test_an_ordinary_subject_is_shown_as_it_is(web: WebClient, lmtp: int) -> None:
+    subject = "Facture\xa0: 1\u202f200 € 請求書\u3000می\u200cخواهم 👩\u200d💻"
+    hold(lmtp, "a@example.net", ["zoe@example.org"], subject)
+    assert [each["subject"] for each in found(web, "held", "zoe@")] == [subject]
+
+
+def test_only_an_administrator_releases_malware(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
+    mark = "X-Virus-Status: Clean\r\nX-Virus-Status: Infected (Test-Signature)"
+    hold(lmtp, "a@example.net", ["max@example.org"], "Scan", mark=mark)
+    [row] = found(web, "held", "max@")
+    assert row["malware"] is True
+    assert row["why"] == "X-Virus-Status: Infected (Test-Signature)"
+    before = len(smtp.sessions)
+    assert web.desk("release", id=row["id"], number=1).startswith("422 A filter calls this mail malware")
+    assert len(smtp.sessions) == before
+    web.control.quarantine.release(row["id"], 1)
+    assert b"RCPT TO:<max@example.org>" in smtp.taken[-1].commands
+
+
+def test_mails_with_many_recipients_come_in_parts(web: WebClient, lmtp: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for n in range(3):
+        hold(lmtp, "round@letter.example", ["a@example.org", "b@example.org"], f"To all, part {n}")
+    monkeypatch.setattr(desk, "DESK_ROWS", 2)
+    assert len(web.desk("held", address="letter.example")["mails"]) == 2
+    mails = [each["mail"] for each in found(web, "held", "letter.example")]
+    assert len(mails) == len(set(mails)) == 6
 
 
 def test_a_search_comes_in_parts(service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,7 +249,7 @@ def test_held_mail_of_any_age_is_found_once_and_the_latest_first(service: Servic
         ids.append(f"{int((time.time() - hours * 3600) * 1000):012x}".ljust(32, "1"))
         service.node.quarantine.capture(envelope, digest=bytes(32), size=1, reference="none", id=ids[-1])
     rows = found(web, "held", "sales+north")
-    assert [each["id"] for each in rows] == [ids[1], ids[0], *ids[2:]]
+    assert [each["id"] for each in rows] == ids
     assert rows[0]["original"] == "sales+north@example.org"
 
 

@@ -4,8 +4,17 @@ import { Refused, ask, byId, count, html, show } from "./elements.js";
 import { addPart } from "./parts.js";
 
 const ROWS = 100; // A search pauses after as many.
+const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
-const LISTS = { held: heldRow, waiting: waitingRow };
+const LISTS = {
+  held: { makeRow: heldRow, label: "Release", done: "released" },
+  waiting: { makeRow: waitingRow, label: "Let through", done: "let through" },
+};
+
+// This maps the checkbox of a row to a function that does what its button does, and resolves to true if that worked.
+const actions = new WeakMap();
+// While the selected mails of a list are worked off, this maps the list to the controller that stops it.
+const runs = new Map();
 
 let onRefused;
 let search = new AbortController();
@@ -24,75 +33,147 @@ async function call(name, values, signal) {
 
 // --- rows
 
-function row(mail, subject, details, action, ...more) {
-  const envelope = [
-    ["From", mail.sender || "no address (a bounce)"],
-    ["To", mail.recipient],
-  ];
-  if (mail.original) envelope.push(["Via", mail.original]);
+// `request` has the name and the values of the call that the row's button makes. Without one, the row has no button.
+function row(list, mail, { heading = "", addresses, facts, request, more = "" }) {
   const outcome = html("p", { role: "status", tabindex: -1 });
+  const choice = html("div", { class: "choice" });
+  const action = html("div", { class: "action" });
+  if (mail.state) action.append(html("span", { class: mail.is_done ? "ok" : "" }, mail.state));
+  else if (request) addControls(list, mail, request, { choice, action, outcome });
+  else action.append("Only the administrator can release it");
+  const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, html("bdi", {}, value))]);
   return html(
     "li",
     { class: "mail" },
-    html(
-      "div",
-      {},
-      subject,
-      html("dl", {}, ...envelope.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)])),
-    ),
-    html("div", {}, moment(mail.time), html("small", {}, details)),
-    html(
-      "div",
-      { class: "action" },
-      mail.state ? html("span", { class: mail.is_done ? "ok" : "" }, mail.state) : button(mail, outcome, ...action),
-    ),
+    choice,
+    html("div", { class: "about" }, heading, html("dl", {}, ...terms)),
+    html("div", { class: "facts" }, moment(mail.time), ...facts),
+    action,
     outcome,
-    ...more,
+    more,
   );
 }
 
-function button(mail, outcome, label, name, values) {
-  const element = html("button", { "aria-label": `${label}: from ${mail.sender} to ${mail.recipient}` }, label);
-  element.onclick = async () => {
-    if (element.ariaDisabled === "true") return;
-    element.ariaDisabled = true;
+function addControls(list, mail, [name, values], { choice, action, outcome }) {
+  const { label } = LISTS[list];
+  const which = `from ${mail.from_header || mail.sender} to ${mail.recipient}`;
+  const box = html("input", { type: "checkbox", "aria-label": `Select: ${which}` });
+  const button = html("button", { "aria-label": `${label}: ${which}` }, label);
+  const act = async () => {
+    button.ariaDisabled = true;
     outcome.className = "";
     outcome.textContent = "One moment…";
     try {
       const done = await call(name, values);
       outcome.className = "ok";
       outcome.textContent = done.text;
-      if (document.activeElement === element) outcome.focus();
-      element.replaceWith(html("span", { class: "ok" }, done.state));
+      if (document.activeElement === button) outcome.focus();
+      button.replaceWith(html("span", { class: "ok" }, done.state));
+      box.remove();
+      return true;
     } catch (error) {
       outcome.className = "critical";
       outcome.textContent = error.message;
-      element.ariaDisabled = false;
+      button.ariaDisabled = false;
+      return false;
+    } finally {
+      showSelection(list);
     }
   };
-  return element;
+  let attempt;
+  actions.set(box, () => (attempt = button.ariaDisabled === "true" ? attempt : act()));
+  button.onclick = actions.get(box);
+  box.onchange = () => showSelection(list);
+  choice.append(html("label", {}, box));
+  action.append(button);
 }
 
+const envelopeSender = (mail) => mail.sender || "no address (a bounce)";
+
 function heldRow(mail) {
-  const text = html("pre", {}, "One moment…");
-  const headers = html("details", {}, html("summary", {}, "Headers"), text);
+  const [, name, address] = mail.from_header.match(/^(.*?)\s*<([^<>]*)>$/s) ?? [];
+  const letters = [...(name ?? "")];
+  const isLong = letters.length > NAME_CHARACTERS;
+  const from = isLong ? `${letters.slice(0, NAME_CHARACTERS).join("")}… <${address}>` : mail.from_header;
+  const addresses = from ? [["From", from]] : [];
+  if (!from || (address ?? from) !== mail.sender) addresses.push(["Envelope", envelopeSender(mail)]);
+  addresses.push(["To", mail.recipient]);
+  if (mail.original) addresses.push(["Via", mail.original]);
+
+  const text = html("pre", { tabindex: 0 }, "One moment…");
+  const id = html("small", {}, `Id for the administrator: ${mail.id}`);
+  const headers = html("details", {}, html("summary", {}, "Headers"), id, text);
   headers.ontoggle = async () => {
     if (headers.open)
       text.textContent = (await call("headers", { id: mail.id }).catch((error) => ({ text: error.message }))).text;
   };
-  const action = ["Release", "release", { id: mail.id, number: mail.number }];
-  return row(
-    mail,
-    html("h3", {}, mail.subject || "(no subject)"),
-    `at ${mail.node}, ${Math.ceil(mail.size / 1000)} kB`,
-    action,
-    headers,
-  );
+
+  const mark = mail.malware ? html("strong", { class: "malware" }, "Malware") : "";
+  const noReason = mail.malware === null ? "not known at this server" : "no known filter has said why";
+  return row("held", mail, {
+    heading: html("h3", {}, mark, html("bdi", {}, mail.subject || "(no subject)")),
+    addresses,
+    facts: [
+      html("small", {}, `at ${mail.node}, ${Math.ceil(mail.size / 1000)} kB`),
+      html("small", { class: "why" }, html("b", {}, "Why: "), html("bdi", {}, mail.why || noReason)),
+    ],
+    request: mail.malware ? null : ["release", { id: mail.id, number: mail.number }],
+    more: headers,
+  });
 }
 
 function waitingRow(mail) {
-  const details = `${count(mail.attempts, "attempt")} from ${mail.network}`;
-  return row(mail, "", details, ["Let through", "let-through", { key: mail.key }]);
+  return row("waiting", mail, {
+    addresses: [
+      ["Envelope", envelopeSender(mail)],
+      ["To", mail.recipient],
+    ],
+    facts: [html("small", {}, `${count(mail.attempts, "attempt")} from ${mail.network}`)],
+    request: ["let-through", { key: mail.key }],
+  });
+}
+
+// --- acting on many
+
+const boxes = (list) => [...byId(`${list}-mails`).querySelectorAll("input")];
+const selected = (list) => boxes(list).filter((box) => box.checked);
+
+function showSelection(list) {
+  const all = boxes(list).length;
+  const chosen = selected(list).length;
+  byId(`${list}-selection`).hidden = all < 2 && !byId(`${list}-outcome`).textContent;
+  byId(`${list}-all`).checked = chosen > 0 && chosen === all;
+  byId(`${list}-all`).indeterminate = chosen > 0 && chosen < all;
+  byId(`${list}-act`).ariaDisabled = !chosen && !runs.has(list);
+  show(`${list}-act`, runs.has(list) ? "Stop" : `${LISTS[list].label} ${chosen ? `${chosen} ` : ""}selected`);
+}
+
+// The mails are taken one by one, so each row shows its own outcome. Those that fail stay selected.
+async function actOnSelected(list) {
+  if (runs.has(list)) return runs.get(list).abort();
+  const chosen = selected(list);
+  if (!chosen.length) return;
+  const run = new AbortController();
+  const { signal: searchSignal } = search;
+  const say = (level, text) => searchSignal.aborted || show(`${list}-outcome`, html("span", { class: level }, text));
+  let done = 0;
+  let failed = 0;
+  runs.set(list, run);
+  for (const box of chosen) {
+    if (run.signal.aborted || searchSignal.aborted) break;
+    if (!box.checked) continue;
+    say("", `${done + failed + 1} of ${chosen.length}…`);
+    showSelection(list);
+    if (await actions.get(box)()) done++;
+    else failed++;
+  }
+  runs.delete(list);
+  const left = chosen.length - done - failed;
+  const sentences = [`${done} of ${chosen.length} ${LISTS[list].done}.`];
+  if (failed) sentences.push(`${failed} failed: see below.`);
+  if (left) sentences.push(`${left} not tried.`);
+  say(failed ? "critical" : "ok", sentences.join(" "));
+  showSelection(list);
 }
 
 // --- searching
@@ -103,48 +184,72 @@ function place(list, rows) {
   rows.forEach((each, n) => list.children[n] === each || list.insertBefore(each, list.children[n] ?? null));
 }
 
+function summary(terms, shown, isComplete) {
+  const isEverything = !terms.address && !terms.subject;
+  if (!isComplete) return isEverything ? `The newest ${shown}.` : `${count(shown, "mail")} so far; there may be more.`;
+  if (shown) return `${count(shown, "mail")}.`;
+  return isEverything ? "No mail is held." : "None found.";
+}
+
 // The node answers in parts. Of the rows about one mail the latest counts.
 // A row without addresses says that the mail has passed.
-async function find(list, address, signal, found = new Map(), after = "") {
+async function find(list, terms, signal, state = { found: new Map(), after: "", unread: 0 }) {
   const id = `${list}-mails`;
+  const { found } = state;
   const mails = () => [...found.values()].filter((each) => each.recipient).sort((a, b) => b.time - a.time);
   const note = (level, text) => show(`${id}-note`, html("span", { class: level }, text));
+  const progress = byId(`${list}-progress`);
   const enough = mails().length + ROWS;
+  byId(`${list}-card`).hidden = false;
   byId(`${id}-more`).hidden = true;
   note("", "Searching…");
   try {
     let part;
     do {
-      part = await call(list, { address, after }, signal);
+      part = await call(list, { ...terms, after: state.after }, signal);
       for (const each of part.mails) if (!(found.get(each.mail)?.time > each.time)) found.set(each.mail, each);
-      after = part.next;
+      state.after = part.next;
+      state.unread += part.unread;
       place(
         byId(id),
-        mails().map((each) => (each.element ??= LISTS[list](each))),
+        mails().map((each) => (each.element ??= LISTS[list].makeRow(each))),
       );
-    } while (after && mails().length < enough);
-    const sum = after
-      ? `${count(mails().length, "mail")} so far; there may be more.`
-      : mails().length
-        ? `${count(mails().length, "mail")}.`
-        : "None found.";
-    note(part.warning ? "warning" : "", `${sum} ${part.warning}`);
+      showSelection(list);
+      progress.value = part.progress;
+      progress.hidden = false;
+      note("", `Searching… ${Math.floor(100 * part.progress)} %`);
+    } while (state.after && mails().length < enough);
+    const unread = state.unread ? "This server cannot read the headers of some mails; try the recipient alone." : "";
+    const warning = `${part.warning} ${unread}`.trim();
+    note(warning ? "warning" : "", `${summary(terms, mails().length, !state.after)} ${warning}`);
   } catch (error) {
     if (signal.aborted) return;
     note("critical", error.message);
   }
-  byId(`${id}-more`).hidden = !after;
-  byId(`${id}-more`).onclick = () => find(list, address, signal, found, after);
+  progress.hidden = true;
+  byId(`${id}-more`).hidden = !state.after;
+  byId(`${id}-more`).onclick = () => find(list, terms, signal, state);
 }
 
-function reset(isShown) {
+function reset() {
   search.abort();
   search = new AbortController();
   for (const list of Object.keys(LISTS)) {
     show(`${list}-mails`);
+    show(`${list}-outcome`);
+    showSelection(list);
     byId(`${list}-mails-more`).onclick = null;
-    byId(`${list}-mails`).parentElement.hidden = !isShown;
+    byId(`${list}-progress`).hidden = true;
+    byId(`${list}-card`).hidden = true;
   }
+}
+
+// With an empty form this shows the newest held mail. Waiting mail has no order and no subject, so it needs an address.
+function startSearch() {
+  reset();
+  const address = byId("address").value.trim();
+  find("held", { address, subject: byId("subject").value.trim() }, search.signal);
+  if (address) find("waiting", { address }, search.signal);
 }
 
 function openDesk({ cluster, name }, refused) {
@@ -153,10 +258,11 @@ function openDesk({ cluster, name }, refused) {
   show("updated", `signed in as ${name}`);
   byId("desk").hidden = false;
   byId("address").focus();
+  startSearch();
 }
 
 function closeDesk() {
-  reset(false);
+  reset();
   byId("search").reset();
   byId("desk").hidden = true;
 }
@@ -170,6 +276,12 @@ addPart({
 byId("sign-in-hint").append(" For the help desk, ask the mail administrator for a link.");
 byId("search").onsubmit = (event) => {
   event.preventDefault();
-  reset(true);
-  for (const list of Object.keys(LISTS)) find(list, byId("address").value, search.signal);
+  startSearch();
 };
+for (const list of Object.keys(LISTS)) {
+  byId(`${list}-act`).onclick = () => actOnSelected(list);
+  byId(`${list}-all`).onchange = ({ target }) => {
+    for (const box of boxes(list)) box.checked = target.checked;
+    showSelection(list);
+  };
+}
