@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 MAILLOG_TEXT: Final = 1_000
 """A value that is logged or shown is cut to this many characters."""
+
+_UNSEEN: Final = re.compile("[\u00ad\u061c\u200b\u200e\u200f\u2060-\u2064\ufeff]")
+"""Ordinary mail has these hints for line breaks and direction, of which a mail client shows nothing."""
+_HARMFUL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u206f\ud800-\udfff\ufff9-\ufffb]")
+"""These characters control a terminal, end a line, or reorder the text after them."""
 
 
 def cut(value: object) -> str:
@@ -22,3 +28,13 @@ def printable(given: str | bytes) -> str:
     """Return the text with escapes for invalid bytes and for characters that hide or reorder text."""
     text = cut(given)
     return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+
+
+def readable(text: str) -> str:
+    """Return a subject or a name as a mail client shows it, but with escapes for characters that could do harm.
+
+    Unlike `printable`, this keeps all kinds of spaces, the joiners of scripts and emoji, and emoji that are newer than
+    this Python.
+    """
+    seen = _UNSEEN.sub("", text).replace("\t", " ")
+    return _HARMFUL.sub(lambda found: ascii(found[0])[1:-1], seen)

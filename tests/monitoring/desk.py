@@ -129,12 +129,12 @@ def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -
     held.first.get_by_role("checkbox").check()
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
-    shot.quantize(128, Image.Quantize.FASTOCTREE).save(picture, optimize=True)
-    assert picture.stat().st_size < 60_000
+    shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)
+    assert picture.stat().st_size < 80_000
 
 
 def test_the_page_opens_on_the_newest_and_releases_many(
-    page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer, tmp_path: Path
+    page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer
 ) -> None:
     port = cluster.nodes[0].lmtp
     hold(port, "a@example.net", ["mo@example.org"], "Rota: infected", mark="X-Virus-Status: Infected (Test)")
@@ -156,7 +156,7 @@ def test_the_page_opens_on_the_newest_and_releases_many(
 
     web.control.quarantine.discard(web.desk("held", subject="discarded meanwhile")["mails"][0]["id"])
     before = len(smtp.taken)
-    page.locator("#held-card").get_by_label("Select all shown").check()
+    page.locator("#held-card").get_by_label("All shown").check()
     page.get_by_role("button", name="Release 3 selected").click()
     expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 failed: see below.")
     expect(held).to_contain_text(["Handed to the mail server for mo@", "for pia@", "no longer held", "Only the admin"])
@@ -164,7 +164,6 @@ def test_the_page_opens_on_the_newest_and_releases_many(
     assert recipients == [b"RCPT TO:<mo@example.org>", b"RCPT TO:<pia@example.org>"]
 
     page.set_viewport_size({"width": 375, "height": 667})
-    page.screenshot(path=tmp_path / "phone.png", full_page=True)
     assert held.first.get_by_role("heading").bounding_box()["height"] < 60
     assert held.first.bounding_box()["height"] < 667 / 2
     assert_accessible(page)
@@ -177,7 +176,7 @@ def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: Clus
     before = len(smtp.taken)
     stopped = threading.Event()
     smtp.before["DATA"] = lambda: stopped.wait(60)
-    page.locator("#held-card").get_by_label("Select all shown").check()
+    page.locator("#held-card").get_by_label("All shown").check()
     page.get_by_role("button", name="Release 3 selected").click()
     page.get_by_role("button", name="Stop").click()
     stopped.set()

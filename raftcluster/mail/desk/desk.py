@@ -33,7 +33,7 @@ from raftcluster.mail.quarantine.delivery import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.matching import original_address
 from raftcluster.mail.quarantine.search import FoundMessage
-from raftcluster.mail.text import printable
+from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
 
 DESK_REQUESTS: Final = 8
@@ -248,7 +248,7 @@ class Desk:
 
     def _headers(self, author: str, id: str) -> Row:
         headers = self._quarantine.headers(id)
-        return {"text": "\n".join(printable(f"{name}: {' '.join(value.split())}") for name, value in headers)}
+        return {"text": "\n".join(readable(cut(f"{name}: {value}")) for name, value in headers)}
 
     def _release(self, author: str, id: str, number: int) -> Row:
         if self._quarantine.is_malware(id):
@@ -315,8 +315,8 @@ def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:
         "time": message.captured,
         "node": message.node,
         "size": message.size,
-        "subject": printable(message.subject),
-        "from_header": printable(message.from_header),
+        "subject": readable(message.subject),
+        "from_header": readable(message.from_header),
         "sender": printable(message.sender),
         "recipient": printable(recipient.address),
         "original": printable(original) if original.lower() != recipient.address.lower() else "",

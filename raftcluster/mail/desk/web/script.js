@@ -141,7 +141,7 @@ const selected = (list) => boxes(list).filter((box) => box.checked);
 function showSelection(list) {
   const all = boxes(list).length;
   const chosen = selected(list).length;
-  byId(`${list}-selection`).hidden = all < 2 && !byId(`${list}-outcome`).textContent;
+  byId(`${list}-selection`).hidden = all < 2 && !chosen && !byId(`${list}-outcome`).textContent;
   byId(`${list}-all`).checked = chosen > 0 && chosen === all;
   byId(`${list}-all`).indeterminate = chosen > 0 && chosen < all;
   byId(`${list}-act`).ariaDisabled = !chosen && !runs.has(list);
