@@ -11,7 +11,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import BinaryIO, Final, NamedTuple
 
 from raftcluster.codec import Value
@@ -19,17 +19,18 @@ from raftcluster.config import limits as config_limits
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import twin
-from raftcluster.internal.arguments import to_count
+from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import by_code, milliseconds
-from raftcluster.internal.request_ids import exempt_from_once
+from raftcluster.internal.request_ids import exempt_from_once, outside_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.features import UPKEEP
 from raftcluster.mail.quarantine.headers import read_headers
 from raftcluster.mail.quarantine.machine import (
+    BATCH_MESSAGES,
     ID_BYTES,
     KINDS,
     NAME,
@@ -37,6 +38,7 @@ from raftcluster.mail.quarantine.machine import (
     Content,
     DeliveryFailed,
     HeldMessage,
+    QuarantineFull,
     Release,
     Tampered,
     UnknownMessage,
@@ -52,9 +54,11 @@ from raftcluster.mail.quarantine.matching import original_address, to_terms
 from raftcluster.mail.quarantine.reading import END
 from raftcluster.mail.quarantine.search import Search, SearchPage
 from raftcluster.mail.quarantine.verdict import read_verdict
+from raftcluster.mail.quarantine.room import cluster_remedy
+from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, read_settings
 
-QUARANTINE_SECONDS: Final = 30 * 86_400.0
-"""By default, a message is held for 30 days."""
+QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
+"""A message with this lifetime, the default one, is held for the retention of the settings."""
 QUARANTINE_READ_SECONDS: Final = 60.0
 """A release may take this long to read the message before it claims it. The command line gives up after 120 s."""
 QUARANTINE_PAGE: Final = 100
@@ -151,6 +155,15 @@ class Details(NamedTuple):
     recipients: list[RecipientState]
 
 
+class Discarded(NamedTuple):
+    """The outcome of `Quarantine.discard_many`."""
+
+    messages: int
+    """The number of messages that were discarded."""
+    claimed: list[str]
+    """The ids of the messages that stay, because they are being released."""
+
+
 class Quarantine:
     """The messages that are held back, and their release to each recipient. A node has it as `node.quarantine`.
 
@@ -231,7 +244,8 @@ class Quarantine:
             size: The length of the message in bytes.
             reference: The text by which `open_message` finds the message.
             reason: Why the message is held, in words for people.
-            lifetime: The seconds for which the message is held, up to a year.
+            lifetime: The seconds for which the message is held, up to a year. With the default, it is held for the
+                `retention` of the settings.
             id: An id from `new_id`. A capture that is repeated with the same id is kept once.
             deadline: The longest wait in seconds.
 
@@ -249,8 +263,13 @@ class Quarantine:
         content = Content(_ident(ident), envelope.values(), *about)
         content.check()
         seal = content.seal(self._keys[0])
-        request = hashlib.sha256(content.id + seal).digest()[:ID_BYTES]  # equal for equal commands only
-        self._propose(["capture", *content, seal], id=request, deadline=deadline)
+        try:
+            # The message's id makes a repetition harmless. A repeated request id would get the stored refusal again.
+            with outside_once():
+                self._propose(["capture", *content, seal], deadline=deadline)
+        except QuarantineFull as error:
+            error.remedy = cluster_remedy(self.settings())
+            raise
         return ident
 
     acapture = twin(capture)
@@ -465,10 +484,56 @@ class Quarantine:
             `bytes_limit`.
         """
         messages, size = self._host.query(NAME, lambda tables, _: read_usage(tables), consistency=consistency)
-        most, most_bytes = limits.QUARANTINE_MESSAGES, limits.QUARANTINE_BYTES
-        return {"messages": messages, "bytes": size, "messages_limit": most, "bytes_limit": most_bytes}
+        settings = self.settings()
+        return {
+            "messages": messages,
+            "bytes": size,
+            "messages_limit": settings.messages,
+            "bytes_limit": settings.envelope_bytes,
+        }
 
     ausage = twin(usage)
+
+    def settings(self, *, consistency: Consistency = "local") -> QuarantineSettings:
+        """Return the settings: `retention` in seconds, the limit of `messages`, and `when_full`.
+
+        Args:
+            consistency: How current the result must be.
+        """
+        return self._host.query(NAME, lambda tables, _: read_settings(tables), consistency=consistency)
+
+    asettings = twin(settings)
+
+    def configure(
+        self,
+        changes: Mapping[str, Value],
+        *,
+        author: str = "",
+        reason: str = "",
+        deadline: float = core_limits.CALL_SECONDS,
+    ) -> None:
+        """Change settings in the whole cluster.
+
+        A new `retention` also holds for the messages that are held already, so a shorter one removes the older of them.
+
+        Args:
+            changes: The new values by name. `retention` takes seconds or a text such as `14d`, from an hour to a year.
+                `messages` takes up to a million. `when_full` takes `wait` or `evict`. None restores a default.
+            author: Who makes the change, for the audit trail.
+            reason: Why it is made, for the audit trail.
+            deadline: The longest wait in seconds.
+
+        Raises:
+            Rejected: A name or a value is invalid, or a member's version has no settings yet (code `feature-missing`).
+        """
+        changes = dict(changes)
+        if isinstance(retention := changes.get("retention"), str | float):
+            changes["retention"] = to_seconds(str(retention), "retention")
+        check_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
+        self._enable_feature(UPKEEP)
+        self._propose(["settings", changes, author, self._host.name, reason], deadline=deadline)
+
+    aconfigure = twin(configure)
 
     def release(
         self,
@@ -568,6 +633,39 @@ class Quarantine:
         return bool(self._propose(["discard", _ident(id), author, self._host.name], deadline=deadline))
 
     adiscard = twin(discard)
+
+    def discard_many(
+        self, ids: Sequence[str], *, author: str = "", reason: str = "", deadline: float = core_limits.CALL_SECONDS
+    ) -> Discarded:
+        """Remove many messages, such as those that `select` has found. One that is being released stays.
+
+        They go in steps of 250. After an error some may be gone, and the call can be repeated.
+
+        Args:
+            ids: The ids of the messages. Those that the quarantine does not hold are ignored.
+            author: Who discards the messages, for the audit trail.
+            reason: Why they are discarded, for the audit trail.
+            deadline: The longest wait for each step, in seconds.
+
+        Returns:
+            The number of discarded `messages`, and in `claimed` the ids of those that stay.
+
+        Raises:
+            Rejected: An id is malformed, or a member's version lacks this call (code `feature-missing`).
+        """
+        idents = [_ident(each) for each in ids]
+        if idents:
+            self._enable_feature(UPKEEP)
+        count = 0
+        claimed: list[str] = []
+        for start in range(0, len(idents), BATCH_MESSAGES):
+            command = ["discard-many", idents[start : start + BATCH_MESSAGES], author, self._host.name, cut(reason)]
+            gone, kept = self._propose(command, deadline=deadline)
+            count += gone
+            claimed += [each.hex() for each in kept]
+        return Discarded(count, claimed)
+
+    adiscard_many = twin(discard_many)
 
     def close(self) -> None:
         """Stop proposing outcomes. `Node.close` calls this, and a second call does nothing."""

@@ -65,6 +65,29 @@ EVENT_KINDS: Final = (
         "A held message was discarded.",
     ),
     EventKind(
+        "7c0b6f0e-52d3-4a86-9d0c-3f4be1a7c925",
+        "quarantine-discarded-many",
+        "notice",
+        "{count} held messages, up to {message_id}, were discarded by {author} at {origin}, {changed}: {reason}",
+        "Many held messages were discarded at once.",
+    ),
+    EventKind(
+        "b41d9a57-0e68-4c2f-a3b7-86d5f2c0e413",
+        "quarantine-evicted",
+        "notice",
+        "the oldest held messages have given way at {reason}: {count}, up to {message_id}, at {origin}, {changed}",
+        "Held messages were evicted to make room, as the setting `when_full` allows.",
+        ("author",),
+    ),
+    EventKind(
+        "e9a2c3d8-6b15-47f0-8c4e-0d7f93b5a261",
+        "quarantine-settings",
+        "notice",
+        "the quarantine's settings were changed by {author} at {origin}, {changed}: {changes}",
+        "The settings of the quarantine were changed.",
+        ("reason",),
+    ),
+    EventKind(
         "016f6466-7d18-441b-a270-19e6a9c24869",
         "quarantine-missed",
         "warning",
@@ -79,6 +102,9 @@ _EVENTS: Final = {
     "reopened": "quarantine-reopened",
     "exported": "quarantine-exported",
     "discarded": "quarantine-discarded",
+    "discarded-many": "quarantine-discarded-many",
+    "evicted": "quarantine-evicted",
+    "settings": "quarantine-settings",
 }
 
 
@@ -97,7 +123,11 @@ class QuarantineTrail(AuditTrail):
 
         for act in reversed(host.query(NAME, read)):
             subject = act.message.hex()
-            if act.recipient:
+            if act.what == "settings":
+                subject = act.address.decode()
+            elif act.what in ("discarded-many", "evicted"):
+                subject = f"{act.deliveries} up to {subject}"
+            elif act.recipient:
                 subject += f" to {_address(act)}"
             yield Audited(act.time, "quarantine", act.number, act.what, subject, act.author, act.node, act.detail)
 
@@ -111,6 +141,10 @@ class QuarantineTrail(AuditTrail):
 
 def _fields(act: QuarantineAct) -> dict[str, Field]:
     author = {"author": act.author, "origin": act.node, "changed": utc_time(act.time)}
+    if act.what == "settings":
+        return {"changes": act.address.decode(), "reason": act.detail, **author}
+    if act.what in ("discarded-many", "evicted"):
+        return {"message_id": act.message.hex(), "count": act.deliveries, "reason": act.detail, **author}
     if act.what == "discarded":
         return {"message_id": act.message.hex(), "delivered": act.deliveries, **author}
     if act.what == "exported":

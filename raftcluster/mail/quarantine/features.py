@@ -14,7 +14,10 @@ FEATURES: Final = FeatureTable(
         UPKEEP: [
             "quarantine command claim-again",
             "quarantine command export",
-            "quarantine rule upkeep",
+            "quarantine command settings",
+            "quarantine command evict",
+            "quarantine command discard-many",
+            "quarantine rule retention",
         ],
     }
 )

@@ -8,9 +8,9 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB, MIB
 
 QUARANTINE_MESSAGES: Final = 100_000
-"""The cluster holds this many messages. Further captures are refused, and nothing is evicted."""
+"""By default, the cluster holds this many messages."""
 QUARANTINE_BYTES: Final = 256 * MIB
-"""The envelopes of all held messages may together be this large."""
+"""The envelopes of all held messages may together be this large, or larger with a higher limit of messages."""
 QUARANTINE_ENVELOPE_BYTES: Final = 128 * KIB
 """The envelope of one message may be this large."""
 QUARANTINE_RECIPIENTS: Final = 1_000

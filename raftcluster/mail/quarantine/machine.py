@@ -5,7 +5,8 @@ Tables
     states    id -> [captured, expires, delivered recipients, bytes]
     releases  id + number (2, big endian) -> the fields of `Release` after the number; no row while it is held
     expiries  expires (8) + id -> ""
-    state     "token" -> the last claim's token; "count", "bytes" of all messages
+    state     "token" -> the last claim's token; "count", "bytes" of all messages; "settings": see `settings`;
+              "retention" -> the id up to which a changed retention was applied, while that is under way
     acts      the `trail` of releases and discards: see `QuarantineAct`
 
 Commands
@@ -15,6 +16,9 @@ Commands
     ["export", id, author, node name]                                                   -> None: it only records the act
     ["finish", id, number, token, whether it was delivered, detail, author, node name]  -> whether this is the outcome
     ["discard", id, author, node name]                                                  -> whether it was there
+    ["discard-many", ids, author, node name, reason]                                    -> [discarded, claimed ids]
+    ["evict", ids, node name]                                                           -> the ids that are gone
+    ["settings", changes, author, node name, reason]                                    -> None
 
 `claim-again` also takes a recipient from delivered to claimed, if no other claim came since the one that it names. The
 recipient then counts as not having the message until this claim has delivered it.
@@ -22,8 +26,11 @@ recipient then counts as not having the message until this claim has delivered i
 States of a release: held -> claimed -> delivered | failed; failed -> claimed; claimed -> claimed again once `until` has
 passed. At any moment at most one claim on a recipient is valid, and a token is greater than all earlier ones. Only the
 holder of the claim may report `failed`. `delivered` is a fact, and may be reported under a later node's claim too: then
-no other node can claim, and if both have delivered, `deliveries` is 2. A message outlives every claim on it. A full
-quarantine refuses; it evicts nothing.
+no other node can claim, and if both have delivered, `deliveries` is 2. A message outlives every claim on it.
+
+A full quarantine refuses, unless the settings have the oldest messages give way. A message with the default lifetime is
+held for the retention of the settings. When that changes, the ticks give each such message its new expiry, oldest
+first.
 """
 
 from __future__ import annotations
@@ -54,6 +61,15 @@ from raftcluster.mail import trail
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.features import FEATURES
+from raftcluster.mail.quarantine.settings import (
+    DEFAULT_RETENTION,
+    SETTINGS,
+    QuarantineSettings,
+    check_changes,
+    describe_changes,
+    read_settings,
+    write_settings,
+)
 from raftcluster.mail.trail import ACTS
 
 QUARANTINE_REFERENCE_BYTES: Final = 1 * KIB
@@ -72,6 +88,12 @@ STATES: Final = "states"
 RELEASES: Final = "releases"
 EXPIRIES: Final = "expiries"
 SWEEP_ROWS: Final = 1_000  # that one tick removes, or one message
+BATCH_MESSAGES: Final = 250
+"""One command or tick discards, evicts or changes the expiry of at most this many messages."""
+SINGLE_ACTS: Final = 20
+"""Up to this many messages that are discarded together get an act each. More would crowd others out of the trail."""
+RETENTION: Final = b"retention"
+"""This row of `state` exists while a changed retention is being applied."""
 
 _TOKEN: Final = b"token"
 _COUNT: Final = b"count"
@@ -85,6 +107,8 @@ _CONTEXT: Final = "raftcluster quarantine 1"
 ACT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
 RELEASE_ACT_KINDS: Final = ("reopened", "exported")
 """The acts of the commands `claim-again` and `export`."""
+UPKEEP_ACT_KINDS: Final = ("discarded-many", "evicted", "settings")
+"""The acts on many messages, and on the settings."""
 _Origin = tuple[str, str, int, str]
 """Of an act: author, node, time, and the SMTP server's answer."""
 
@@ -126,7 +150,7 @@ class Tampered(Rejected):
 
 
 class QuarantineFull(Rejected):
-    """The quarantine is full. Nothing is evicted."""
+    """The quarantine is full, and nothing gives way."""
 
     code = "quarantine-full"
 
@@ -236,9 +260,10 @@ class HeldMessage(NamedTuple):
 
 
 class QuarantineAct(NamedTuple):
-    """One step of a release, or the discarding of a message.
+    """One step of a release, the discarding or eviction of messages, or a change of the settings.
 
-    A release has one act for its claim and one for its outcome.
+    A release has one act for its claim and one for its outcome. An act on many messages has the id of the newest, and
+    their number in `deliveries`. A change of the settings has no id, and has the changes as text in `address`.
     """
 
     number: int
@@ -258,7 +283,7 @@ class QuarantineAct(NamedTuple):
     deliveries: int
     """Reported deliveries to this recipient so far; for a discarded message, the number of recipients that have it."""
     detail: str
-    """The SMTP server's answer."""
+    """The SMTP server's answer, or the reason for the act."""
 
 
 class QuarantineMachine(GatedMachine):
@@ -303,11 +328,25 @@ class QuarantineMachine(GatedMachine):
             case ["discard", ident, author, node]:
                 _check_origin(author=author, node=node)
                 return _discard(tables, time, ident, author, node)
+            case ["discard-many", list(idents), author, node, reason]:
+                _check_origin(author=author, node=node)
+                check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
+                return _discard_many(tables, idents, (author, node, time, reason))
+            case ["evict", list(idents), node]:
+                _check_origin(node=node)
+                return _evict_for_host(tables, time, idents, node)
+            case ["settings", changes, author, node, reason]:
+                _check_origin(author=author, node=node)
+                check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
+                _configure(tables, changes, (author, node, time, reason))
+                return None
             case _:
                 raise Rejected("malformed or unknown quarantine command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Remove expired messages."""
+        """Apply a changed retention to further messages, and remove expired ones."""
+        if (after := tables.get(STATE, RETENTION)) is not None:
+            _apply_retention(tables, time, after)
         rows = 0
         for key, _ in tables.scan(EXPIRIES, stop=NUMBER.pack(time + 1), limit=SWEEP_ROWS):
             rows += _remove(tables, key[NUMBER.size :])
@@ -335,8 +374,13 @@ class QuarantineMachine(GatedMachine):
         elif table == ACTS:
             act = QuarantineAct(*trail.decode(key, value))
             check_row(act, int, str, bytes, int, bytes, str, str, int, int, str)
-            if act.what not in ACT_KINDS + RELEASE_ACT_KINDS:
+            if act.what not in ACT_KINDS + RELEASE_ACT_KINDS + UPKEEP_ACT_KINDS:
                 raise ValueError("the act is of no known kind")
+        elif key == SETTINGS:
+            if made := codec.unpack(value):
+                check_changes(made)
+        elif key == RETENTION:
+            check_bytes("id", value or bytes(ID_BYTES), ID_BYTES)
         else:
             check_counter(key, value, _TOKEN, _COUNT, _BYTES, trail.NEWEST)
 
@@ -442,6 +486,18 @@ def read_usage(tables: ReadTables) -> tuple[int, int]:
     return read_number(tables, _COUNT), read_number(tables, _BYTES)
 
 
+def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
+    """The oldest messages, one batch of them, without those that are being released."""
+    rows = tables.scan(STATES, limit=BATCH_MESSAGES)
+    return [_message(tables, ident, row) for ident, row in rows if _claimed_until(tables, ident) <= time]
+
+
+def _claimed_until(tables: ReadTables, ident: bytes) -> int:
+    """The end of the last claim on a message that has no outcome yet; 0 without one."""
+    releases = (Release(0, *codec.unpack(row)) for _, row in _release_rows(tables, ident))
+    return max((each.until for each in releases if each.state == "claimed"), default=0)
+
+
 def _check_origin(**names: Value) -> None:
     for what, name in names.items():
         check_text(what, name, core_limits.NAME_BYTES)
@@ -455,20 +511,120 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
         if tables.get(MESSAGES, ident) != packed or time >= expires:
             raise Rejected(f"{ident.hex()} is another message", subject=ident.hex(), remedy="ids are made by capture")
         return [captured, expires]
+    settings = read_settings(tables)
+    has_room = _make_room(tables, time, settings, len(packed), content.node)
     count, size = read_usage(tables)
-    if count >= limits.QUARANTINE_MESSAGES or size + len(packed) > limits.QUARANTINE_BYTES:
+    if not has_room:
         raise QuarantineFull(
             f"the quarantine is full: {count} messages, {size} bytes of envelopes",
             subject=NAME,
             remedy="discard some, or keep them for a shorter time",
         )
-    expires = time + content.lifetime
+    expires = time + _lifetime(content, settings)
     tables.put(MESSAGES, ident, packed)
     tables.put(STATES, ident, codec.pack([time, expires, 0, len(packed)]))
     tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
     put_number(tables, _COUNT, count + 1)
     put_number(tables, _BYTES, size + len(packed))
     return [time, expires]
+
+
+def _lifetime(content: Content, settings: QuarantineSettings) -> int:
+    """The milliseconds for which a message is held. A lifetime that a program has chosen goes before the settings."""
+    return settings.retention * 1000 if content.lifetime == DEFAULT_RETENTION * 1000 else content.lifetime
+
+
+def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: int, node: str) -> bool:
+    """Return True if a message whose row has `needed` bytes can be held, after evicting others if that is allowed."""
+    count, size = read_usage(tables)
+    if settings.when_full == "evict" and not settings.has_room(count + 1, size + needed):
+        # A hundredth gives way at once, so that evictions do not crowd the releases out of the trail.
+        least = max(settings.messages // 100, count + 1 - settings.messages)
+        chosen: list[bytes] = []
+        freed = 0
+        is_large = size + needed > settings.envelope_bytes
+        for message in read_evictable(tables, time):
+            if len(chosen) >= least and (freed >= needed or not is_large):
+                break
+            chosen.append(message.content.id)
+            freed += message.bytes
+        _evict(tables, time, chosen, node, "the cluster's limit")
+        # Far above a limit that was lowered, it is enough that the quarantine does not grow.
+        return bool(chosen) and (freed >= needed or size - freed + needed <= settings.envelope_bytes)
+    return count < settings.messages and size + needed <= settings.envelope_bytes
+
+
+def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit: str) -> None:
+    for ident in idents:
+        _remove(tables, ident)
+    if idents:
+        trail.record(tables, ("evicted", max(idents), 0, b"", "", node, time, len(idents), limit))
+
+
+def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
+    """Evict those of the messages that nobody is releasing. Return them, and those that were gone already."""
+    free, claimed = _split_by_claims(tables, time, idents)
+    if read_settings(tables).when_full != "evict":  # The setting has changed since the host has read it.
+        return []
+    _evict(tables, time, free, node, "the host's size limit")
+    return [ident for ident in idents if ident not in claimed]
+
+
+def _discard_many(tables: Tables, idents: Sequence[Value], origin: _Origin) -> list[Value]:
+    author, node, time, reason = origin
+    free, claimed = _split_by_claims(tables, time, idents)
+    for ident in free:
+        if len(free) <= SINGLE_ACTS:
+            delivered = read_message(tables, time, ident).delivered
+            trail.record(tables, ("discarded", ident, 0, b"", author, node, time, delivered, reason))
+        _remove(tables, ident)
+    if len(free) > SINGLE_ACTS:
+        trail.record(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
+    return [len(free), claimed]
+
+
+def _split_by_claims(tables: ReadTables, time: int, idents: Sequence[Value]) -> tuple[list[bytes], list[bytes]]:
+    """Return those of the messages that can be removed, and those under a claim. Unknown ones are in neither list."""
+    if len(idents) > BATCH_MESSAGES:
+        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(idents)}", subject="ids")
+    for ident in idents:
+        check_bytes("id", ident, ID_BYTES)
+    free: list[bytes] = []
+    claimed: list[bytes] = []
+    for ident in dict.fromkeys(idents):
+        try:
+            read_message(tables, time, ident)
+        except UnknownMessage:
+            continue
+        (claimed if time < _claimed_until(tables, ident) else free).append(ident)
+    return free, claimed
+
+
+def _configure(tables: Tables, changes: Value, origin: _Origin) -> None:
+    check_changes(changes)
+    before = read_settings(tables)
+    write_settings(tables, changes)
+    if read_settings(tables).retention != before.retention:
+        tables.put(STATE, RETENTION, b"")
+    author, node, time, reason = origin
+    trail.record(tables, ("settings", b"", 0, describe_changes(changes).encode(), author, node, time, 0, reason))
+
+
+def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
+    """Give the next messages after this id the expiry that the settings ask for. What has expired stays so."""
+    settings = read_settings(tables)
+    rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
+    for ident, row in rows:
+        message = _message(tables, ident, row)
+        expires = max(message.captured + _lifetime(message.content, settings), _claimed_until(tables, ident))
+        if time < message.expires != expires:
+            tables.delete(EXPIRIES, NUMBER.pack(message.expires) + ident)
+            tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
+            _put_state(tables, message._replace(expires=expires))
+    if len(rows) < BATCH_MESSAGES:
+        tables.delete(STATE, RETENTION)
+    else:
+        tables.put(STATE, RETENTION, rows[-1][0])
 
 
 def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:

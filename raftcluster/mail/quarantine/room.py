@@ -1,0 +1,131 @@
+"""Room in the quarantine: the alarm before a limit, its remedy, and eviction at a host's size limit.
+
+The state machine evicts by itself at the cluster's limits. Only a host knows how full its store is, so it names the
+messages that are to give way.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal.background import Background
+from raftcluster.internal.host import Host
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.machine import NAME, HeldMessage, read_evictable, read_usage
+from raftcluster.mail.quarantine.settings import MOST_MESSAGES, QuarantineSettings, read_settings
+
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.store import MessageStore
+
+QUARANTINE_ALARM_SHARE: Final = 0.9
+"""An alarm is raised when the messages take this share of a limit, so that it comes before mail has to wait."""
+EVICTION_BEGINS: Final = 0.95
+"""A host evicts when its store is this full. The rest is for the copies of mail that other hosts take."""
+EVICTION_ENDS: Final = 0.94
+"""It evicts until the store is this full, so that one act of the audit trail covers many messages."""
+EVICTION_SECONDS: Final = 1.0
+"""At this interval a host looks at how full its store is."""
+
+_EVICT: Final = "`raftcluster quarantine settings when_full=evict` lets the oldest messages give way"
+SIZE_REMEDY: Final = f"{_EVICT}; or else discard messages, or raise --quarantine-size"
+"""This is the remedy for a host's size limit."""
+
+log = logging.getLogger("raftcluster.quarantine")
+
+
+def cluster_remedy(settings: QuarantineSettings) -> str:
+    """Return the remedy for the cluster's limits. It begins with a command that makes room."""
+    if settings.messages < MOST_MESSAGES:
+        return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
+    return f"{_EVICT}; or else discard messages, or shorten the retention"
+
+
+def cluster_alarm(tables: ReadTables, now: int) -> str:
+    """Return the alarm about the cluster's limits, which is empty while there is room or the oldest give way."""
+    settings = read_settings(tables)
+    messages, size = read_usage(tables)
+    if settings.when_full == "evict":
+        return ""
+    if messages >= QUARANTINE_ALARM_SHARE * settings.messages:
+        usage = f"the quarantine holds {messages} of {settings.messages} messages"
+    elif size >= QUARANTINE_ALARM_SHARE * settings.envelope_bytes:
+        usage = f"the envelopes in the quarantine take {size} of {settings.envelope_bytes} bytes"
+    else:
+        return ""
+    return f"{usage}, and at the limit marked mail waits in the mail server's queue: {cluster_remedy(settings)}"
+
+
+class StoreRoom(Background):
+    """Watches the size of this host's store. With `when_full=evict`, it has the oldest messages give way.
+
+    Any thread but the tick thread may call the methods.
+    """
+
+    def __init__(self, host: Host, store: MessageStore) -> None:
+        super().__init__("room")
+        self._host = host
+        self._store = store
+        self._evicting = threading.Lock()
+        self._is_stuck = False
+        """True if the last eviction has found nothing that would give this host room."""
+
+    def alarm(self) -> str:
+        """Return the alarm about the store's size, which is empty while there is room or the oldest give way."""
+        store = self._store
+        if store.size < QUARANTINE_ALARM_SHARE * store.limit:
+            return ""
+        usage = f"the quarantine uses {store.size} of {store.limit} bytes"
+        if not self._is_evicting():
+            return f"{usage}: {SIZE_REMEDY}"
+        if self._is_stuck:
+            return f"{usage}, and this host lacks the oldest messages: discard those, or raise --quarantine-size"
+        return ""
+
+    def make_room(self, needed: int, deadline: float) -> None:
+        """Evict the oldest messages, if the settings say so, until `needed` more bytes fit well into the store.
+
+        Nothing is evicted for a message that could never fit. Raises `Unavailable` and `OutcomeUnknown`.
+        """
+        store = self._store
+        if needed > store.limit or store.size + needed <= EVICTION_BEGINS * store.limit or not self._is_evicting():
+            self._is_stuck = False
+            return
+        with self._evicting:
+            while not self._closed.is_set() and (excess := store.size + needed - EVICTION_ENDS * store.limit) > 0:
+                if not self._evict(excess, deadline):
+                    return
+
+    def _evict(self, excess: float, deadline: float) -> bool:
+        """Evict one batch of the oldest messages, for `excess` bytes at most. Return False if none could go."""
+        oldest = self._host.query(NAME, read_evictable, consistency="linearizable", deadline=deadline)
+        chosen = self._choose(oldest, excess)
+        # A host that is too small for the cluster's mail lacks the oldest messages. It must not take them from all.
+        self._is_stuck = bool(oldest) and not chosen
+        if not chosen:
+            return False
+        gone = self._host.propose(NAME, ["evict", chosen, self._host.name], deadline=deadline)
+        for ident in gone:
+            self._store.remove(ident.hex(), written_before=time.time() + 1)
+        return bool(gone)
+
+    def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:
+        chosen: list[bytes] = []
+        for message in oldest:
+            if excess > 0 and message.content.id.hex() in self._store:
+                chosen.append(message.content.id)
+                excess -= message.content.size
+        return chosen
+
+    def _is_evicting(self) -> bool:
+        return self._host.query(NAME, lambda tables, now: read_settings(tables)).when_full == "evict"
+
+    def _run(self) -> None:
+        while not self._closed.wait(EVICTION_SECONDS):
+            try:
+                self.make_room(0, EVICTION_SECONDS)
+            except RaftclusterError as error:
+                log.debug("the eviction of held messages has to wait: %s", error)
