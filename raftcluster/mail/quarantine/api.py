@@ -12,11 +12,12 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import BinaryIO, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import to_count, to_seconds
@@ -55,6 +56,7 @@ from raftcluster.mail.quarantine.reading import END
 from raftcluster.mail.quarantine.search import Search, SearchPage
 from raftcluster.mail.quarantine.verdict import read_verdict
 from raftcluster.mail.quarantine.room import cluster_remedy
+from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
 from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, read_settings
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
@@ -633,6 +635,84 @@ class Quarantine:
         return bool(self._propose(["discard", _ident(id), author, self._host.name], deadline=deadline))
 
     adiscard = twin(discard)
+
+    def select(
+        self, cursor: str = "", *, sender: str = "", recipient: str = "", since: float = 0.0, before: float | None = None
+    ) -> SelectionPage:
+        """Return a page of the messages that fit all given terms, for `discard_many` or `release_many`.
+
+        Unlike `search`, this takes only whole addresses or whole domains, and looks only at the envelope.
+
+        Args:
+            cursor: The `next` of the previous page.
+            sender: The sender's address, a domain as `@example.net` without its subdomains, or `<>` for bounces.
+            recipient: The address of a recipient as it was captured, or a domain.
+            since: Messages that were captured earlier are left out. The time is in seconds since the epoch.
+            before: Messages that were captured at this time or later are left out.
+
+        Returns:
+            The page's `messages`, and the cursor `next`, which is empty at the end.
+
+        Raises:
+            Rejected: No term is given, or only a part of an address.
+        """
+        senders = AddressPattern(sender, "sender")
+        recipients = AddressPattern(recipient, "recipient")
+        if not (sender or recipient or since) and before is None:
+            raise Rejected("nothing is selected", subject="selection", remedy="give a sender, a recipient or a time")
+        page = self.search(
+            cursor, sender=senders.search_term, recipient=recipients.search_term, since=since, before=before
+        )
+        selected = self._host.query(NAME, partial(read_selected, page.messages, senders, recipients))
+        return SelectionPage(selected, page.next)
+
+    aselect = twin(select)
+
+    def release_many(
+        self, ids: Sequence[str], *, recipient: str = "", malware: bool = False, author: str = ""
+    ) -> Sequence[ReleaseOutcome]:
+        """Release messages to those of their recipients that do not have them yet. A failure does not end the call.
+
+        Each delivery is a `release`. From another process, give a few ids at a time, so that the call ends in time.
+
+        Args:
+            ids: The ids of the messages, such as those that `select` has found.
+            recipient: Only this address, or this domain as `@example.org`, gets the messages. By default all do.
+            malware: If true, also release what a filter calls malware.
+            author: Who releases the messages, for the audit trail.
+
+        Returns:
+            The outcome for each recipient.
+
+        Raises:
+            Rejected: An id is malformed, or `recipient` is only a part of an address.
+        """
+        recipients = AddressPattern(recipient, "recipient")
+        outcomes: list[ReleaseOutcome] = []
+        for ident in dict.fromkeys([_ident(each).hex() for each in ids]):
+            try:
+                states = self.show(ident, consistency="linearizable").recipients
+            except RaftclusterError as error:
+                outcomes.append(ReleaseOutcome(ident, 0, b"", "failed", str(error)))
+                continue
+            waiting = [each for each in states if each.state != "delivered" and recipients.fits(each.address)]
+            for each in waiting:
+                outcome, detail = self._try_release(ident, each.number, malware, author)
+                outcomes.append(ReleaseOutcome(ident, each.number, each.address, outcome, detail))
+        return outcomes
+
+    arelease_many = twin(release_many)
+
+    def _try_release(self, id: str, number: int, malware: bool, author: str) -> tuple[str, str]:
+        """Return the outcome and the detail of a release, instead of raising an error."""
+        try:
+            if not malware and self.is_malware(id):
+                return "malware", "a filter calls it malware"
+            return "delivered", self.release(id, number, author=author).detail
+        except OutcomeUnknown as error:
+            return "unknown", str(error)
+        except RaftclusterError as error:
+            return "failed", str(error)
 
     def discard_many(
         self, ids: Sequence[str], *, author: str = "", reason: str = "", deadline: float = core_limits.CALL_SECONDS

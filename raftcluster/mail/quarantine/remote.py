@@ -43,6 +43,10 @@ class RemoteQuarantine(ApiPart):
     export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
     release, arelease = CALLS.call("quarantine.release", Quarantine.release, repeatable=False, right="change")
     discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
+    select, aselect = CALLS.call("quarantine.select", Quarantine.select, right="change")
+    release_many, arelease_many = CALLS.call(
+        "quarantine.release_many", Quarantine.release_many, repeatable=False, right="change"
+    )
     discard_many, adiscard_many = CALLS.call("quarantine.discard_many", Quarantine.discard_many, right="change")
     settings, asettings = CALLS.call("quarantine.settings", Quarantine.settings, right="read")
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")

@@ -107,9 +107,10 @@ class StoreRoom(Background):
         self._is_stuck = bool(oldest) and not chosen
         if not chosen:
             return False
+        began = time.time()
         gone = self._host.propose(NAME, ["evict", chosen, self._host.name], deadline=deadline)
         for ident in gone:
-            self._store.remove(ident.hex(), written_before=time.time() + 1)
+            self._store.remove(ident.hex(), written_before=began)
         return bool(gone)
 
     def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:
