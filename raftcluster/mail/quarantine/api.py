@@ -53,11 +53,11 @@ from raftcluster.mail.quarantine.machine import (
 )
 from raftcluster.mail.quarantine.matching import original_address, to_terms
 from raftcluster.mail.quarantine.reading import END
-from raftcluster.mail.quarantine.search import Search, SearchPage
-from raftcluster.mail.quarantine.verdict import read_verdict
 from raftcluster.mail.quarantine.room import cluster_remedy
+from raftcluster.mail.quarantine.search import Search, SearchPage
 from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
 from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, read_settings
+from raftcluster.mail.quarantine.verdict import read_verdict
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
 """A message with this lifetime, the default one, is held for the retention of the settings."""
@@ -531,6 +531,8 @@ class Quarantine:
         changes = dict(changes)
         if isinstance(retention := changes.get("retention"), str | float):
             changes["retention"] = to_seconds(str(retention), "retention")
+        if isinstance(when_full := changes.get("when_full"), str):
+            changes["when_full"] = when_full.lower()
         check_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
         self._enable_feature(UPKEEP)
         self._propose(["settings", changes, author, self._host.name, reason], deadline=deadline)
@@ -637,7 +639,13 @@ class Quarantine:
     adiscard = twin(discard)
 
     def select(
-        self, cursor: str = "", *, sender: str = "", recipient: str = "", since: float = 0.0, before: float | None = None
+        self,
+        cursor: str = "",
+        *,
+        sender: str = "",
+        recipient: str = "",
+        since: float = 0.0,
+        before: float | None = None,
     ) -> SelectionPage:
         """Return a page of the messages that fit all given terms, for `discard_many` or `release_many`.
 

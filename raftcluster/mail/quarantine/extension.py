@@ -13,8 +13,9 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backup import MessageFiles
 from raftcluster.mail.quarantine.copies import STREAM
 from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
-from raftcluster.mail.quarantine.machine import QuarantineMachine
+from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
+from raftcluster.mail.quarantine.room import cluster_alarm
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -57,6 +58,7 @@ class QuarantineExtension(Extension):
         self._former_mail: FormerMail | None = None
 
     def open(self, context: NodeContext) -> None:
+        self._host = context.host
         self.quarantine = Quarantine(context.host, lambda feature: context.node.members.enable_feature(feature))
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
@@ -96,7 +98,10 @@ class QuarantineExtension(Extension):
 
     def alarms(self) -> Mapping[str, str]:
         parts = (self.held_mail, self._former_mail)
-        return {code: text for part in parts if part for code, text in part.troubles().items()}
+        alarms = {code: text for part in parts if part for code, text in part.troubles().items()}
+        if of_cluster := self._host.query(NAME, cluster_alarm):
+            alarms["quarantine-full"] = "; ".join(filter(None, [of_cluster, alarms.get("quarantine-full")]))
+        return alarms
 
     def unready_reason(self) -> str | None:
         return self.held_mail.unready_reason() if self.held_mail else None

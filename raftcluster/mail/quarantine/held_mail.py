@@ -30,15 +30,14 @@ from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.headers import read_headers
-from raftcluster.mail.quarantine.machine import QuarantineFull, UnknownMessage
+from raftcluster.mail.quarantine.machine import UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
+from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
-QUARANTINE_ALARM_SHARE: Final = 0.9
-"""An alarm is raised when the messages take this share of a host's limit, so that it comes before mail has to wait."""
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
 """The deadline of a capture outlasts an election, because Postfix would try again only after five minutes."""
 
@@ -82,11 +81,12 @@ class HeldMail:
         self._only_copies = OnlyCopies(host.id, members, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
         self._naming = threading.Lock()
-        self._full = self._loop = ""
+        self._loop = ""
+        self.room = StoreRoom(host, self.store)
         quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
         quarantine.open_here = self.store.open
         self.receiver = LmtpReceiver(listen, self.hold)
-        self.threads = (self.receiver, self._only_copies, self.copies)
+        self.threads = (self.receiver, self.room, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
     def close(self) -> None:
@@ -100,24 +100,19 @@ class HeldMail:
         """
         digest, headers = hashlib.sha256(message).digest(), read_headers(message)
         first = {name.lower(): value for name, value in reversed(headers)}
-        try:
-            with self._stored(envelope, digest, message) as ident:
-                try:
-                    self._quarantine.show(ident)  # A capture under this node's former name would be another command.
-                except UnknownMessage:
-                    self._quarantine.capture(
-                        envelope,
-                        digest=digest,
-                        size=len(message),
-                        reference=ident,
-                        reason=cut(first.get("subject", "")),
-                        id=ident,
-                        deadline=QUARANTINE_CAPTURE_SECONDS,
-                    )
-        except QuarantineFull as error:
-            self._full = f"marked mail waits in Postfix's queue: {error}"
-            raise
-        self._full = ""
+        with self._stored(envelope, digest, message) as ident:
+            try:
+                self._quarantine.show(ident)  # A capture under this node's former name would be another command.
+            except UnknownMessage:
+                self._quarantine.capture(
+                    envelope,
+                    digest=digest,
+                    size=len(message),
+                    reference=ident,
+                    reason=cut(first.get("subject", "")),
+                    id=ident,
+                    deadline=QUARANTINE_CAPTURE_SECONDS,
+                )
         self._report(ident, envelope, first)
         return ident
 
@@ -145,11 +140,7 @@ class HeldMail:
 
     def troubles(self) -> dict[str, str]:
         """The alarms: code -> text."""
-        full, store = self._full or self.copies.trouble, self.store
-        if not full and store.size >= QUARANTINE_ALARM_SHARE * store.limit:
-            full = (
-                f"the quarantine uses {store.size} of {store.limit} bytes: discard messages, or raise --quarantine-size"
-            )
+        full = self.room.refusal() or self.copies.trouble or self.room.alarm()
         alarms = {"quarantine-full": full, "quarantine-loop": self._loop, "quarantine-copies": self._copies_alarm()}
         return {code: text for code, text in alarms.items() if text}
 
@@ -180,7 +171,8 @@ class HeldMail:
             with self._naming:  # A retry can overtake the first attempt.
                 ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
                 protection.enter_context(self.copies.capturing(ident))
-                self.store.put(ident, message)
+                with self.room.reserved(0 if ident in self.store else len(message), QUARANTINE_CAPTURE_SECONDS):
+                    self.store.put(ident, message)
             yield ident
 
     def _report(self, ident: str, envelope: Envelope, headers: dict[str, str]) -> None:

@@ -551,7 +551,7 @@ def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: 
         _evict(tables, time, chosen, node, "the cluster's limit")
         # Far above a limit that was lowered, it is enough that the quarantine does not grow.
         return bool(chosen) and (freed >= needed or size - freed + needed <= settings.envelope_bytes)
-    return count < settings.messages and size + needed <= settings.envelope_bytes
+    return settings.has_room(count + 1, size + needed)
 
 
 def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit: str) -> None:

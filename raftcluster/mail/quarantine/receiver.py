@@ -96,7 +96,7 @@ class _Connection(LMTP):
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
             enable_SMTPUTF8=True,
             hostname="localhost",
-            ident="raftcluster quarantine",
+            ident="LMTP",
             loop=loop,
         )
         self.command_size_limits = defaultdict(lambda: _LINE_BYTES)
@@ -119,7 +119,7 @@ class _Connection(LMTP):
         elif arg:
             await self.push("501 5.5.4 the syntax is DATA")
         elif self._intake.is_busy():
-            await self.push(_refusal("451 4.3.2", "too many messages are arriving at once: try again later"))
+            await self.push(_refusal("451 4.3.2", "too many messages are arriving at once"))
         else:
             with self._intake.message() as message:
                 await self.push("354 End data with <CR><LF>.<CR><LF>")
@@ -146,7 +146,7 @@ class _Connection(LMTP):
             text = f"the message has {message.size} bytes, and the quarantine takes {limits.QUARANTINE_MESSAGE_BYTES}"
             return _refusal("552 5.3.4", text)
         if message.is_dropped:
-            return _refusal("452 4.3.1", "the messages that are arriving at once are too large: try again later")
+            return _refusal("452 4.3.1", "the messages that are arriving at once are too large")
         try:
             return f"250 2.0.0 held as {await asyncio.to_thread(self._hold, self.held, message.content())}"
         except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
@@ -211,6 +211,8 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 
 
 def _refusal(code: str, text: str) -> str:
-    reply = f"{code} {text.encode('unicode_escape').decode():.400}"
-    log.warning("not held: %s", reply)
-    return reply
+    """Log why a message is refused, and return a reply that does not say it, because a bounce would quote that."""
+    log.warning("not held: %s %s", code, f"{text.encode('unicode_escape').decode():.600}")
+    if code.startswith("4"):
+        return f"{code} temporary failure, try again later"
+    return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"

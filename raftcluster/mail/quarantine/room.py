@@ -9,17 +9,17 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import NAME, HeldMessage, read_evictable, read_usage
-from raftcluster.mail.quarantine.settings import MOST_MESSAGES, QuarantineSettings, read_settings
-
-if TYPE_CHECKING:
-    from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.machine import NAME, HeldMessage, QuarantineFull, read_evictable, read_usage
+from raftcluster.mail.quarantine.settings import EVICT_REMEDY, MOST_MESSAGES, QuarantineSettings, read_settings
+from raftcluster.mail.quarantine.store import SIZE_REMEDY, MessageStore
 
 QUARANTINE_ALARM_SHARE: Final = 0.9
 """An alarm is raised when the messages take this share of a limit, so that it comes before mail has to wait."""
@@ -30,10 +30,6 @@ EVICTION_ENDS: Final = 0.94
 EVICTION_SECONDS: Final = 1.0
 """At this interval a host looks at how full its store is."""
 
-_EVICT: Final = "`raftcluster quarantine settings when_full=evict` lets the oldest messages give way"
-SIZE_REMEDY: Final = f"{_EVICT}; or else discard messages, or raise --quarantine-size"
-"""This is the remedy for a host's size limit."""
-
 log = logging.getLogger("raftcluster.quarantine")
 
 
@@ -41,7 +37,7 @@ def cluster_remedy(settings: QuarantineSettings) -> str:
     """Return the remedy for the cluster's limits. It begins with a command that makes room."""
     if settings.messages < MOST_MESSAGES:
         return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
-    return f"{_EVICT}; or else discard messages, or shorten the retention"
+    return f"{EVICT_REMEDY}; or else discard messages, or shorten the retention"
 
 
 def cluster_alarm(tables: ReadTables, now: int) -> str:
@@ -72,6 +68,28 @@ class StoreRoom(Background):
         self._evicting = threading.Lock()
         self._is_stuck = False
         """True if the last eviction has found nothing that would give this host room."""
+        self._refusal = ""
+        """The reason why the store has refused the last new message."""
+        self._refused_at_size = 0
+
+    @contextmanager
+    def reserved(self, needed: int, deadline: float) -> Iterator[None]:
+        """Make room, if need be, for a new message that the block puts into the store, and note its refusal."""
+        if self._store.size + needed > self._store.limit:
+            self.make_room(needed, deadline)
+        try:
+            yield
+        except QuarantineFull as error:
+            self._refused_at_size = self._store.size
+            self._refusal = f"marked mail waits in Postfix's queue: {error}"
+            raise
+        self._refusal = ""
+
+    def refusal(self) -> str:
+        """Return the alarm about refused mail. It is empty again once the store has taken a message, or has shrunk."""
+        if self._store.size < self._refused_at_size:
+            self._refusal = ""
+        return self._refusal
 
     def alarm(self) -> str:
         """Return the alarm about the store's size, which is empty while there is room or the oldest give way."""

@@ -79,6 +79,8 @@ def read_selected(
             message = read_message(tables, now, bytes.fromhex(each.id))
             fitting = [recipient.fits(one.address) for one in message.envelope.recipients]
             if sender.fits(each.sender) and any(fitting):
-                waiting = [fitting[one.number - 1] for one in read_releases(tables, message) if one.state != "delivered"]
+                waiting = [
+                    fitting[one.number - 1] for one in read_releases(tables, message) if one.state != "delivered"
+                ]
                 selected.append(SelectedMessage(each.id, waiting.count(True), waiting.count(False), each.malware))
     return selected

@@ -24,8 +24,8 @@ SHORTEST_RETENTION: Final = 3_600
 LONGEST_RETENTION: Final = 365 * DAY_SECONDS
 MOST_MESSAGES: Final = 1_000_000
 """The setting `messages` may be this high."""
-ENVELOPE_ROOM_BYTES: Final = 2_560
-"""A higher limit of messages brings this much room for each envelope. An ordinary one takes a tenth of it."""
+EVICT_REMEDY: Final = "`raftcluster quarantine settings when_full=evict` lets the oldest messages give way"
+"""This remedy works at every limit."""
 
 
 class QuarantineSettings(NamedTuple):
@@ -40,8 +40,8 @@ class QuarantineSettings(NamedTuple):
 
     @property
     def envelope_bytes(self) -> int:
-        """The most bytes that the envelopes of all messages may take together."""
-        return max(limits.QUARANTINE_BYTES, self.messages * ENVELOPE_ROOM_BYTES)
+        """The most bytes that the envelopes of all messages may take together. It grows with the limit of messages."""
+        return max(limits.QUARANTINE_BYTES, limits.QUARANTINE_BYTES * self.messages // limits.QUARANTINE_MESSAGES)
 
     def has_room(self, messages: int, envelope_bytes: int) -> bool:
         """Return True if the cluster may hold this many messages, with envelopes of this size."""

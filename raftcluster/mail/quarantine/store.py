@@ -16,10 +16,12 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, group_of
 from raftcluster.mail.quarantine.machine import QuarantineFull
+from raftcluster.mail.quarantine.settings import EVICT_REMEDY
 from raftcluster.storage.directory import open_file, refusals, replace_file, sync_directory
 
 QUARANTINE_RESERVE_BYTES: Final = 256 * MIB
 """This much of the disk stays free, because spam must not stop the Raft log."""
+SIZE_REMEDY: Final = f"{EVICT_REMEDY}; or else discard messages, or raise --quarantine-size"
 
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -103,7 +105,7 @@ class MessageStore:
             growth = len(message) - (self._files.get(ident) or 0)
             if growth > 0 and self.size + growth > self.limit:
                 text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
-                raise QuarantineFull(text, subject="quarantine", remedy="discard messages, or raise --quarantine-size")
+                raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
             free = shutil.disk_usage(self.folder).free
             if free - growth < QUARANTINE_RESERVE_BYTES:
                 text = f"the quarantine leaves the disk's last {free} bytes to the node"

@@ -187,10 +187,8 @@ def test_a_full_quarantine_defers_with_an_alarm(host: Host) -> None:
     ident = host.hold()
     assert host.keeper.troubles() == {} and host.hold() == ident, "a retry needs no room"
     with host.lmtp() as client:
-        assert all(
-            each.startswith("451") and "--quarantine-size" in each for each in send(client, MESSAGE, "<b@example.net>")
-        )
-    eventually(lambda: "quarantine-full" in host.node.status()["alarms"], what="the alarm")
+        assert send(client, MESSAGE, "<b@example.net>") == ["451 4.3.0 temporary failure, try again later"] * 2
+    eventually(lambda: "--quarantine-size" in host.node.status()["alarms"].get("quarantine-full", ""), what="the alarm")
     host.node.quarantine.discard(ident)  # A record without its file would raise another alarm.
     host.keeper.store.remove(ident, written_before=time.time() + 1)
     host.hold(MESSAGE, "<b@example.net>")

@@ -72,6 +72,7 @@ def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
     ident = cluster.capture(1)
     cluster.finish(ident, cluster.claim(ident))
     cluster.claim(ident, 2)
+    cluster.propose("quarantine", ["settings", {"messages": 5}, "admin", "n1.test", ""])
     for table, rows in cluster.rows.rows.items():
         assert rows
         for key, value in rows.items():

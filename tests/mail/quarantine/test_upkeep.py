@@ -1,0 +1,230 @@
+"""The rules of the quarantine's settings, of eviction, and of discarding and releasing many, without nodes."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+from typing import Any
+
+import pytest
+
+from raftcluster.errors import Rejected
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.mail.quarantine.audit import QuarantineTrail
+from raftcluster.mail.quarantine.envelope import Envelope, Recipient
+from raftcluster.mail.quarantine.machine import NAME, DeliveryFailed, QuarantineFull, QuarantineMachine
+from raftcluster.mail.quarantine.room import cluster_alarm
+from tests.support.local_host import LocalHost
+
+DAY = 86_400_000
+ANN = "ann@example.org"
+BOB = "bob@example.org"
+PLAIN = b"From: boss@example.net\r\nSubject: hello\r\n\r\nText\r\n"
+INFECTED = b"X-Virus-Status: Infected (Eicar-Signature)\r\n" + PLAIN
+
+
+class Site:
+    """A quarantine on one host, with the features that it has asked for and the deliveries that it has made."""
+
+    def __init__(self) -> None:
+        self.host = LocalHost([QuarantineMachine()])
+        self.features: list[str] = []
+        self.delivered: list[str] = []
+        self.quarantine = Quarantine(self.host, self.features.append)
+        messages = {"plain": PLAIN, "infected": INFECTED}
+        self.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(messages[reference]), self._deliver)
+
+    def hold(self, sender: str = "a@example.net", *recipients: str, message: bytes = PLAIN, **more: Any) -> str:
+        self.host.now += 1
+        envelope = Envelope(sender)
+        for each in recipients or [ANN]:
+            envelope.rcpt(each, orcpt="rfc822;sales@example.org")
+        reference = "plain" if message == PLAIN else "infected"
+        digest = hashlib.sha256(message).digest()
+        return self.quarantine.capture(envelope, digest=digest, size=len(message), reference=reference, **more)
+
+    def claim(self, ident: str) -> None:
+        self.host.propose(NAME, ["claim", bytes.fromhex(ident), 1, "n2", "mx2", "admin", 60_000])
+
+    def pass_time(self, milliseconds: int = 0) -> None:
+        self.host.now += milliseconds
+        self.host.entry(NAME, [])
+
+    def held(self) -> list[str]:
+        return [key.hex() for key in sorted(self.host.tables[NAME].rows["states"])]
+
+    def selected(self, **terms: Any) -> list[str]:
+        return sorted(each.id for each in self.quarantine.select(**terms).messages)
+
+    def audited(self) -> list[tuple[str, str]]:
+        return [(each.action, each.subject) for each in QuarantineTrail().newest(self.host, 100)]
+
+    def alarm(self) -> str:
+        return self.host.query(NAME, cluster_alarm)
+
+    def _deliver(self, envelope: Envelope, to: Recipient, message: bytes, left: object) -> str:
+        if to.address.startswith(b"gone@"):
+            raise DeliveryFailed("550 no such user")
+        self.delivered.append(to.address.decode())
+        return "250 taken"
+
+
+@pytest.fixture
+def site() -> Site:
+    return Site()
+
+
+def test_settings_are_changed_restored_and_audited(site: Site) -> None:
+    site.hold()
+    assert site.quarantine.settings() == (30 * 86_400, 100_000, "wait")
+    assert site.features == []
+    site.quarantine.configure({"retention": "2w", "messages": 1_000_000, "when_full": "EVICT"})
+    assert site.quarantine.settings() == (14 * 86_400, 1_000_000, "evict")
+    assert site.quarantine.usage()["bytes_limit"] > 1_000_000 * site.quarantine.usage()["bytes"]
+    site.quarantine.configure({"messages": None})
+    assert site.quarantine.usage()["messages_limit"] == 100_000
+    assert site.audited() == [
+        ("settings", "messages=null"),
+        ("settings", "messages=1000000 retention=14d when_full=evict"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        {"retention": 14},
+        {"retention": "6m"},
+        {"retention": "366d"},
+        {"retention": "soon"},
+        {"messages": 0},
+        {"messages": True},
+        {"messages": 1_000_001},
+        {"when_full": "drop"},
+        {"size": "5G"},
+    ],
+)
+def test_an_invalid_setting_is_refused_and_enables_no_feature(site: Site, changes: dict[str, Any]) -> None:
+    with pytest.raises(Rejected, match="give"):
+        site.quarantine.configure(changes)
+    assert site.features == []
+
+
+def test_a_changed_retention_holds_for_all_held_mail(site: Site) -> None:
+    old = [site.hold() for _ in range(260)]
+    own_lifetime = site.hold(lifetime=100 * 86_400)
+    site.quarantine.configure({"retention": "60d"})
+    site.pass_time()
+    site.pass_time(45 * DAY)
+    assert site.held() == [*old, own_lifetime]
+    young = site.hold()
+    site.claim(old[0])
+    site.quarantine.configure({"retention": "7d"})
+    site.pass_time()
+    assert site.held() == [old[0], own_lifetime, young]
+    site.pass_time(7 * DAY - 1)
+    assert site.held() == [own_lifetime, young]
+    site.pass_time(1)
+    assert site.held() == [own_lifetime]
+
+
+def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is_room(site: Site) -> None:
+    site.quarantine.configure({"messages": 10})
+    ids = [site.hold() for _ in range(8)]
+    assert site.alarm() == ""
+    site.hold()
+    assert "holds 9 of 10 messages" in site.alarm()
+    site.hold()
+    refused = site.quarantine.new_id()
+    with pytest.raises(QuarantineFull, match="quarantine settings messages=1000000"):
+        site.hold(id=refused)
+    site.quarantine.discard(ids[0])
+    assert site.hold(id=refused) in site.held()
+    assert "quarantine settings messages=1000000" in site.alarm()
+    site.quarantine.configure({"messages": 1_000_000})
+    assert site.alarm() == ""
+
+
+def test_the_room_for_envelopes_has_an_alarm_and_eviction(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    many = [f"recipient-{number}@example.org" for number in range(200)]
+    small = site.hold()
+    large = site.hold("a@example.net", *many)
+    monkeypatch.setattr(limits, "QUARANTINE_BYTES", site.quarantine.usage()["bytes"] + 10)
+    site.quarantine.configure({"messages": 4})
+    assert "the envelopes in the quarantine take" in site.alarm()
+    site.quarantine.configure({"when_full": "evict"})
+    assert site.held() == [small, large]
+    newest = site.hold("a@example.net", *many)
+    assert site.held() == [newest]
+
+
+def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: Site) -> None:
+    site.quarantine.configure({"messages": 2, "when_full": "evict"})
+    first = site.hold()
+    second = site.hold()
+    site.claim(first)
+    third = site.hold()
+    assert site.held() == [first, third]
+    assert site.audited()[0] == ("evicted", f"1 up to {second}")
+    assert site.alarm() == ""
+    site.claim(third)
+    with pytest.raises(QuarantineFull):
+        site.hold()
+    assert site.host.propose(NAME, ["evict", [bytes.fromhex(first)], "mx1"]) == []
+    assert site.held() == [first, third]
+
+
+def test_a_host_evicts_nothing_unless_the_settings_say_so(site: Site) -> None:
+    ident = site.hold()
+    assert site.host.propose(NAME, ["evict", [bytes.fromhex(ident)], "mx1"]) == []
+    assert site.held() == [ident]
+
+
+def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site: Site) -> None:
+    for _ in range(300):
+        site.hold()
+    site.quarantine.configure({"messages": 2, "when_full": "evict"})
+    newest = [site.hold(), site.hold()]
+    assert site.held() == newest
+
+
+def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: Site) -> None:
+    ids = [site.hold() for _ in range(252)]
+    site.claim(ids[0])
+    assert site.quarantine.discard_many([*ids, ids[-1], "0" * 32]) == (251, [ids[0]])
+    assert site.held() == [ids[0]]
+    assert site.audited()[:3] == [
+        ("discarded", ids[251]),
+        ("discarded", ids[250]),
+        ("discarded-many", f"249 up to {ids[249]}"),
+    ]
+
+
+def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: Site) -> None:
+    ann = site.hold("News@example.net", ANN)
+    joann = site.hold("fakenews@example.net", "joann@example.org")
+    longer = site.hold("news@example.net.example.com", "ann+shop@example.org")
+    bounce = site.hold("", "ann@sub.example.org")
+    assert site.selected(sender="news@EXAMPLE.net") == [ann]
+    assert site.selected(sender="@example.net") == [ann, joann]
+    assert site.selected(sender="<>") == [bounce]
+    assert site.selected(recipient=ANN) == [ann]
+    assert site.selected(recipient="@example.org") == [ann, joann, longer]
+    assert site.selected(sender="boss@example.net") == [], "the From header does not count"
+    assert site.selected(recipient="sales@example.org") == [], "ORCPT does not count"
+    assert site.selected(before=(site.host.now - 1.5) / 1000) == [ann, joann]
+    for terms in ({}, {"sender": "news"}, {"sender": "@"}, {"recipient": "ann@"}, {"sender": "*@example.net"}):
+        with pytest.raises(Rejected, match="give a"):
+            site.selected(**terms)
+
+
+def test_a_release_of_many_goes_to_the_named_recipient_and_leaves_out_malware(site: Site) -> None:
+    shared = site.hold("a@example.net", "gone@example.org", BOB, ANN)
+    infected = site.hold(message=INFECTED)
+    outcomes = site.quarantine.release_many([shared, infected, "0" * 32], recipient=ANN)
+    assert [each.outcome for each in outcomes] == ["delivered", "malware", "failed"]
+    assert site.delivered == [ANN]
+    outcomes = site.quarantine.release_many([shared, infected], malware=True)
+    assert [each.outcome for each in outcomes] == ["failed", "delivered", "delivered"]
+    assert site.delivered == [ANN, BOB, ANN]
