@@ -8,10 +8,15 @@ from functools import partial
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from raftcluster.cli import output
+from raftcluster.cli import quarantine_upkeep as upkeep
 from raftcluster.cli.common import Commands, Duration, Since, author, control, pages
 from raftcluster.errors import OutcomeUnknown, Rejected
+
+_ID_DIGITS = 32
+"""An id is this long, which tells it from the number of a recipient."""
 
 
 @click.group(cls=Commands)
@@ -60,18 +65,37 @@ def _show_message(found: dict[str, Any]) -> None:
 
 
 @quarantine.command()
-@click.argument("id")
-@click.argument("number", type=int)
+@click.argument("id", required=False)
+@click.argument("number", metavar="[NUMBER | ID...]", nargs=-1)
 @click.option(
     "--claim", type=Duration(), default="2m", show_default=True, help="Time until another try, if the node crashes."
 )
 @click.option("--again", is_flag=True, help="Also if it was released to this recipient before, as after a bounce.")
-def release(id: str, number: int, claim: float, again: bool) -> None:
-    """Hand the message ID to Postfix, for its recipient NUMBER.
+@upkeep.selection_options
+@click.option("--malware", is_flag=True, help="Of many messages, also release those that a filter calls malware.")
+def release(
+    id: str | None, number: tuple[str, ...], claim: float, again: bool, malware: bool, yes: bool, **selection: Any
+) -> None:
+    """Hand held messages to Postfix.
 
+    With ID and NUMBER, one message goes to one recipient.
     `show` lists the numbers. The message is handed over once, even if several operators release it at the same time.
     Whether it then arrives is in Postfix's log, under the queue id that is printed.
+
+    Without NUMBER, it releases the messages with these ids, or those that fit all options, after confirmation. They go
+    to each recipient that lacks them, or with --recipient to that one alone. Malware is left out.
     """
+    ids = [] if id is None else [id, *number]
+    terms = upkeep.given_terms(ids, selection)
+    if id is not None and len(number) == 1 and len(number[0]) < _ID_DIGITS:
+        _release_one(id, click.INT(number[0]), claim, again)
+    elif again or click.get_current_context().get_parameter_source("claim") is not ParameterSource.DEFAULT:
+        raise click.UsageError("--again and --claim are for one recipient of one message: give ID and NUMBER.")
+    else:
+        upkeep.release_many(ids, terms, malware, yes)
+
+
+def _release_one(id: str, number: int, claim: float, again: bool) -> None:
     from raftcluster.mail.quarantine.machine import AlreadyDelivered
 
     options: dict[str, Any] = {"again": True} if again else {}  # A node of version 0.2 does not know the argument.
@@ -110,11 +134,23 @@ def export(id: str) -> None:
 
 
 @quarantine.command()
-@click.argument("id")
-def discard(id: str) -> None:
-    """Delete the message ID for good, on all nodes. Its files are removed within seconds."""
-    existed = control().quarantine.discard(id, author=author())
-    output.result({"id": id, "was_there": existed}, "discarded" if existed else "there is no such message")
+@click.argument("id", nargs=-1)
+@upkeep.selection_options
+def discard(id: tuple[str, ...], yes: bool, **selection: Any) -> None:
+    """Delete held messages for good, on all nodes. Their files are removed within seconds.
+
+    It takes the messages with these ids, or those that fit all options. Unless one id is given, it says how many it
+    would take, and asks for confirmation. With --recipient, a message stays if other recipients lack it.
+    """
+    terms = upkeep.given_terms(id, selection)
+    if len(id) == 1:
+        existed = control().quarantine.discard(id[0], author=author())
+        output.result({"id": id[0], "was_there": existed}, "discarded" if existed else "there is no such message")
+    else:
+        upkeep.discard_many(id, terms, yes)
+
+
+quarantine.add_command(upkeep.settings)
 
 
 def _readable(record: dict[str, Any]) -> dict[str, Any]:

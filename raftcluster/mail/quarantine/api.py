@@ -56,7 +56,7 @@ from raftcluster.mail.quarantine.reading import END
 from raftcluster.mail.quarantine.room import cluster_remedy
 from raftcluster.mail.quarantine.search import Search, SearchPage
 from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
-from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, read_settings
+from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, default_settings, read_settings
 from raftcluster.mail.quarantine.verdict import read_verdict
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
@@ -506,6 +506,21 @@ class Quarantine:
 
     asettings = twin(settings)
 
+    def settings_after(self, changes: Mapping[str, Value]) -> QuarantineSettings:
+        """Return the settings that `configure` would make, without changing anything.
+
+        Args:
+            changes: The new values by name, as for `configure`.
+
+        Raises:
+            Rejected: A name or a value is invalid.
+        """
+        defaults = default_settings()._asdict()
+        values = {name: defaults[name] if value is None else value for name, value in _to_changes(changes).items()}
+        return self.settings(consistency="linearizable")._replace(**values)
+
+    asettings_after = twin(settings_after)
+
     def configure(
         self,
         changes: Mapping[str, Value],
@@ -528,12 +543,7 @@ class Quarantine:
         Raises:
             Rejected: A name or a value is invalid, or a member's version has no settings yet (code `feature-missing`).
         """
-        changes = dict(changes)
-        if isinstance(retention := changes.get("retention"), str | float):
-            changes["retention"] = to_seconds(str(retention), "retention")
-        if isinstance(when_full := changes.get("when_full"), str):
-            changes["when_full"] = when_full.lower()
-        check_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
+        changes = _to_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
         self._enable_feature(UPKEEP)
         self._propose(["settings", changes, author, self._host.name, reason], deadline=deadline)
 
@@ -814,6 +824,17 @@ class Quarantine:
             return self._host.propose(NAME, [*command], id=id, deadline=deadline)
         except Rejected as error:
             raise by_code(error, KINDS) from error
+
+
+def _to_changes(given: Mapping[str, Value]) -> dict[str, Value]:
+    """Return changes as the command has them: a duration in seconds, and a choice in lower case. Raises `Rejected`."""
+    changes = dict(given)
+    if isinstance(retention := changes.get("retention"), str | float):
+        changes["retention"] = to_seconds(str(retention), "retention")
+    if isinstance(when_full := changes.get("when_full"), str):
+        changes["when_full"] = when_full.lower()
+    check_changes(changes)
+    return changes
 
 
 def _read_body(open_message: OpenMessage, content: Content) -> bytes:

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.extension import Extension, NodeContext, StreamService
+from raftcluster.internal import limits
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.api import Quarantine
@@ -99,7 +100,7 @@ class QuarantineExtension(Extension):
     def alarms(self) -> Mapping[str, str]:
         parts = (self.held_mail, self._former_mail)
         alarms = {code: text for part in parts if part for code, text in part.troubles().items()}
-        if of_cluster := self._host.query(NAME, cluster_alarm):
+        if of_cluster := self._host.query(NAME, cluster_alarm, deadline=limits.ALARM_SAMPLE_SECONDS):
             alarms["quarantine-full"] = "; ".join(filter(None, [of_cluster, alarms.get("quarantine-full")]))
         return alarms
 

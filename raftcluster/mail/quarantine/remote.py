@@ -49,6 +49,7 @@ class RemoteQuarantine(ApiPart):
     )
     discard_many, adiscard_many = CALLS.call("quarantine.discard_many", Quarantine.discard_many, right="change")
     settings, asettings = CALLS.call("quarantine.settings", Quarantine.settings, right="read")
+    settings_after, asettings_after = CALLS.call("quarantine.settings_after", Quarantine.settings_after, right="read")
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id)

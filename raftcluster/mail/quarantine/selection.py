@@ -56,7 +56,9 @@ class AddressPattern:
 
     def __init__(self, given: str, name: str) -> None:
         """Raise `Rejected`, which names the parameter `name`, if `given` is anything else."""
-        is_address = isinstance(given, str) and "@" in given and not given.endswith("@") and "*" not in given
+        if type(given) is not str:
+            raise invalid(name, given, "give the address as text")
+        is_address = "@" in given and not given.endswith("@") and "*" not in given
         if not (is_address or given == "" or (given, name) == (NULL_SENDER, "sender")):
             raise invalid(name, given, "give a whole address, or a whole domain as @example.org; a part is not enough")
         self._text = given.lower()

@@ -91,10 +91,10 @@ def check_changes(changes: Value) -> None:
 
 def describe_changes(changes: Mapping[str, Value]) -> str:
     """Return valid changes as the command line takes them, such as `retention=14d when_full=evict`."""
-    return " ".join(f"{name}={describe_value(name, changes[name])}" for name in sorted(changes))
+    return " ".join(f"{name}={_describe_value(name, changes[name])}" for name in sorted(changes))
 
 
-def describe_value(name: str, value: Value) -> str:
+def _describe_value(name: str, value: Value) -> str:
     """Return the value of a setting as the command line takes it."""
     if value is None:
         return "null"

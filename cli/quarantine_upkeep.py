@@ -1,0 +1,175 @@
+"""The parts of `raftcluster quarantine` that act on many messages at once, and therefore ask first."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import click
+
+from raftcluster.cli import output
+from raftcluster.cli.common import (
+    Command,
+    Since,
+    author,
+    control,
+    if_needed_option,
+    json_or_text,
+    options,
+    pages,
+    progress,
+    reason_option,
+)
+from raftcluster.errors import OutcomeUnknown, Rejected
+
+_DISCARD_STEP: Final = 2_000
+"""One call discards this many messages, so that it ends in time."""
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+selection_options = options(
+    click.option("--sender", help="Take mail from this envelope sender: a whole address, @DOMAIN, or <> for bounces."),
+    click.option("--recipient", help="Take mail for this recipient: a whole address, or @DOMAIN."),
+    click.option("--since", type=Since(), help="Take mail that was held since this age or local time: 2h, 2026-11-24."),
+    click.option("--before", type=Since(), help="Take mail that was held before this age or local time: 14d."),
+    yes_option,
+)
+
+
+@click.command(cls=Command)
+@click.argument("changes", metavar="[NAME=VALUE]...", nargs=-1)
+@reason_option
+@if_needed_option
+@yes_option
+def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) -> None:
+    """Show the settings, or change them in the whole cluster.
+
+    `retention` is how long mail is held, from 1h to 365d; it also holds for mail that is held already. `messages` is
+    the limit, up to 1000000. `when_full=evict` lets the oldest give way at a limit, and with `wait` new mail waits in
+    Postfix's queue. NAME=null restores the default. A change that removes held mail asks for confirmation.
+    """
+    given = {}
+    for change in changes:
+        name, equals, value = change.partition("=")
+        if not equals:
+            raise click.BadParameter(f"{change!r} is not NAME=VALUE")
+        given[name] = json_or_text(value)
+    quarantine = control().quarantine
+    is_changed = False
+    if given:
+        future = quarantine.settings_after(given)
+        present = quarantine.settings()
+        is_changed = future != present or not if_needed
+        if is_changed:
+            _confirm_losses(present, future, yes)
+            quarantine.configure(given, author=author(), reason=reason)
+    output.change(quarantine.settings(), _show_settings, is_changed=is_changed)
+
+
+def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: bool) -> None:
+    quarantine = control().quarantine
+    if future["retention"] < present["retention"]:
+        cutoff = 1000 * (time.time() - future["retention"])
+        oldest = next(pages(partial(quarantine.list, limit=1), "messages"), None)
+        if oldest is not None and oldest["captured"] < cutoff:
+            _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
+    surplus = quarantine.usage()["messages"] - future["messages"]
+    if future["when_full"] == "evict" and surplus > 0 and future != present:
+        _confirm(f"let the oldest {_messages(surplus)} give way as new mail arrives", yes)
+
+
+def _show_settings(values: Mapping[str, Any]) -> None:
+    days, rest = divmod(values["retention"], 86_400)
+    click.echo(f"retention  {values['retention']}s" if rest else f"retention  {days}d")
+    click.echo(f"messages   {values['messages']}")
+    click.echo(f"when_full  {values['when_full']}")
+
+
+def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those options of a selection that were given. Raises a usage error unless there are either they or ids."""
+    terms = {name: value for name, value in selection.items() if value is not None}
+    for name, value in terms.items():
+        if value == "":  # A script's empty variable must not widen the selection.
+            raise click.BadParameter("it is empty", param_hint=f"--{name}")
+    if bool(ids) == bool(terms):
+        raise click.UsageError("Give either ids, or some of --sender, --recipient, --since and --before.")
+    return terms
+
+
+def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
+    """Discard these messages, or those that the terms select, after confirmation."""
+    quarantine = control().quarantine
+    found = _select(terms)
+    ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if not each["others"]]
+    shared = sum(1 for each in found if each["others"])
+    if shared:
+        progress(f"left out, because other recipients would lose them too: {_messages(shared)}")
+    if ids:
+        _confirm(f"discard {_messages(len(ids))} for good", yes)
+    discarded = 0
+    claimed: list[str] = []
+    for start in range(0, len(ids), _DISCARD_STEP):
+        done = quarantine.discard_many(ids[start : start + _DISCARD_STEP], author=author(), reason=_describe(terms))
+        discarded += done["messages"]
+        claimed += done["claimed"]
+    if claimed:
+        progress(f"left out, because they are being released: {', '.join(claimed)}")
+    output.result({"discarded": discarded, "claimed": claimed, "shared": shared}, f"discarded {_messages(discarded)}")
+
+
+def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
+    """Release these messages, or those that the terms select, after confirmation. A failure sets the exit code."""
+    quarantine = control().quarantine
+    found = [each for each in reversed(_select(terms)) if each["waiting"]]
+    infected = {each["id"] for each in found if each["malware"] and not malware}
+    ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if each["id"] not in infected]
+    if infected:
+        progress(f"left out as malware, which --malware releases: {_messages(len(infected))}")
+    recipient = terms.get("recipient", "")
+    if ids:
+        _confirm(f"release {_messages(len(ids))} to {recipient or 'each recipient that lacks them'}", yes)
+    outcomes = []
+    for ident in ids:
+        for each in quarantine.release_many([ident], recipient=recipient, malware=malware, author=author()):
+            outcomes.append({**each, "address": each["address"].decode("utf-8", "backslashreplace")})
+            if not output.is_json():
+                click.echo(output.text(_outcome_line(outcomes[-1])))
+    counts = Counter(each["outcome"] for each in outcomes)
+    summary = f"handed to Postfix: {counts['delivered']}, failed: {counts['failed']}, unknown: {counts['unknown']}"
+    output.result({"outcomes": outcomes, "malware": sorted(infected)}, summary)
+    if counts["unknown"] or counts["failed"]:
+        click.get_current_context().exit(OutcomeUnknown.exit_code if counts["unknown"] else Rejected.exit_code)
+
+
+def _outcome_line(outcome: Mapping[str, Any]) -> str:
+    words = {"delivered": "handed to Postfix", "malware": "left out without --malware"}
+    what = words.get(outcome["outcome"], outcome["outcome"])
+    return f"{outcome['id']} {outcome['address'] or '-'} {what}: {outcome['detail']}"
+
+
+def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return list(pages(partial(control().quarantine.select, **terms), "messages")) if terms else []
+
+
+def _describe(terms: Mapping[str, Any]) -> str:
+    """Return a selection in words, for the audit trail."""
+    return ", ".join(
+        f"{name} {value if isinstance(value, str) else output.moment(1000 * value)}" for name, value in terms.items()
+    )
+
+
+def _messages(count: int) -> str:
+    return "1 message" if count == 1 else f"{count} messages"
+
+
+def _confirm(action: str, yes: bool) -> None:
+    """Return if the user agrees to an action, and raise `Rejected` otherwise."""
+    with suppress(click.Abort):  # There is no input, as under cron.
+        if yes or click.confirm(f"This would {output.text(action)}. Go on?", err=True):
+            return
+    raise Rejected(
+        f"nothing was done; the command would {action}", subject="confirmation", remedy="confirm, or add --yes"
+    )
