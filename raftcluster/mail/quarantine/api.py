@@ -56,7 +56,13 @@ from raftcluster.mail.quarantine.reading import END
 from raftcluster.mail.quarantine.room import cluster_remedy
 from raftcluster.mail.quarantine.search import Search, SearchPage
 from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
-from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION, QuarantineSettings, check_changes, default_settings, read_settings
+from raftcluster.mail.quarantine.settings import (
+    DEFAULT_RETENTION,
+    QuarantineSettings,
+    check_changes,
+    default_settings,
+    read_settings,
+)
 from raftcluster.mail.quarantine.verdict import read_verdict
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
