@@ -16,8 +16,9 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import STATE
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import NAME, HeldMessage, QuarantineFull, read_evictable, read_usage
+from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, QuarantineFull, read_evictable, read_usage
 from raftcluster.mail.quarantine.settings import EVICT_REMEDY, MOST_MESSAGES, QuarantineSettings, read_settings
 from raftcluster.mail.quarantine.store import SIZE_REMEDY, MessageStore
 
@@ -29,6 +30,8 @@ EVICTION_ENDS: Final = 0.94
 """It evicts until the store is this full, so that one act of the audit trail covers many messages."""
 EVICTION_SECONDS: Final = 1.0
 """At this interval a host looks at how full its store is."""
+RETENTION_REST_SECONDS: Final = 0.02
+"""A host rests this long between two steps of a changed retention, so that checks of mail go first."""
 
 log = logging.getLogger("raftcluster.quarantine")
 
@@ -58,7 +61,8 @@ def cluster_alarm(tables: ReadTables, now: int) -> str:
 class StoreRoom(Background):
     """Watches the size of this host's store. With `when_full=evict`, it has the oldest messages give way.
 
-    Any thread but the tick thread may call the methods.
+    It also sees to it that a changed retention reaches all messages. Any thread but the tick thread may call the
+    methods.
     """
 
     def __init__(self, host: Host, store: MessageStore) -> None:
@@ -80,6 +84,8 @@ class StoreRoom(Background):
         try:
             yield
         except QuarantineFull as error:
+            if needed > self._store.limit:
+                error.remedy = "raise --quarantine-size, which is less than this one message"
             self._refused_at_size = self._store.size
             self._refusal = f"marked mail waits in Postfix's queue: {error}"
             raise
@@ -132,19 +138,30 @@ class StoreRoom(Background):
         return bool(gone)
 
     def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:
+        """Return the oldest messages that free `excess` bytes, or none if this host lacks most of the oldest."""
+        stored = [each for each in oldest if each.content.id.hex() in self._store]
         chosen: list[bytes] = []
-        for message in oldest:
-            if excess > 0 and message.content.id.hex() in self._store:
-                chosen.append(message.content.id)
-                excess -= message.content.size
+        for message in stored if 2 * len(stored) > len(oldest) else ():
+            if excess <= 0:
+                break
+            chosen.append(message.content.id)
+            excess -= message.content.size
         return chosen
 
     def _is_evicting(self) -> bool:
         return self._host.query(NAME, lambda tables, now: read_settings(tables)).when_full == "evict"
 
+    def apply_retention(self) -> None:
+        """Make entries of the log until a changed retention has reached all messages. An idle cluster makes none."""
+        while self._host.query(NAME, lambda tables, now: tables.get(STATE, RETENTION)) is not None:
+            self._host.propose(NAME, ["evict", [], self._host.name])  # It does nothing, but a tick follows it.
+            if self._closed.wait(RETENTION_REST_SECONDS):
+                return
+
     def _run(self) -> None:
         while not self._closed.wait(EVICTION_SECONDS):
             try:
                 self.make_room(0, EVICTION_SECONDS)
+                self.apply_retention()
             except RaftclusterError as error:
-                log.debug("the eviction of held messages has to wait: %s", error)
+                log.debug("making room for held messages has to wait: %s", error)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import io
+import os
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,7 +16,8 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.audit import QuarantineTrail
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import NAME, DeliveryFailed, QuarantineFull, QuarantineMachine
-from raftcluster.mail.quarantine.room import cluster_alarm
+from raftcluster.mail.quarantine.room import StoreRoom, cluster_alarm
+from raftcluster.mail.quarantine.store import MessageStore
 from tests.support.local_host import LocalHost
 
 DAY = 86_400_000
@@ -129,6 +132,14 @@ def test_a_changed_retention_holds_for_all_held_mail(site: Site) -> None:
     assert site.held() == [own_lifetime]
 
 
+def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: Site, tmp_path: Path) -> None:
+    ids = [site.hold() for _ in range(501)]
+    site.quarantine.configure({"retention": "60d"})
+    StoreRoom(site.host, store_with(tmp_path, [], 1)).apply_retention()
+    newest = site.quarantine.show(ids[-1])
+    assert newest.expires - newest.captured == 60 * DAY
+
+
 def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is_room(site: Site) -> None:
     site.quarantine.configure({"messages": 10})
     ids = [site.hold() for _ in range(8)]
@@ -179,6 +190,40 @@ def test_a_host_evicts_nothing_unless_the_settings_say_so(site: Site) -> None:
     ident = site.hold()
     assert site.host.propose(NAME, ["evict", [bytes.fromhex(ident)], "mx1"]) == []
     assert site.held() == [ident]
+
+
+def store_with(folder: Path, ids: list[str], messages: int) -> MessageStore:
+    """Return a store that has room for this many messages, with old files for these ids."""
+    store = MessageStore(folder, messages * len(PLAIN))
+    for ident in ids:
+        store.put(ident, PLAIN)
+        os.utime(folder / ident, (0, 0))
+    return store
+
+
+def test_a_full_host_evicts_no_more_than_it_needs(site: Site, tmp_path: Path) -> None:
+    ids = [site.hold() for _ in range(25)]
+    site.claim(ids[0])
+    store = store_with(tmp_path, ids, 25)
+    room = StoreRoom(site.host, store)
+    room.make_room(0, 1.0)
+    assert site.held() == ids
+    assert "when_full=evict" in room.alarm()
+    site.quarantine.configure({"when_full": "evict"})
+    room.make_room(0, 1.0)
+    room.make_room(0, 1.0)
+    assert site.held() == [ids[0], *ids[3:]]
+    assert store.ids() == site.held()
+    assert room.alarm() == ""
+
+
+def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: Site, tmp_path: Path) -> None:
+    ids = [site.hold() for _ in range(10)]
+    site.quarantine.configure({"when_full": "evict"})
+    room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3))
+    room.make_room(0, 1.0)
+    assert site.held() == ids
+    assert "lacks the oldest messages" in room.alarm()
 
 
 def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site: Site) -> None:

@@ -1,0 +1,70 @@
+"""A full quarantine behind a real Postfix: waiting mail is held once there is room, and a bounce reveals nothing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from tests.e2e.daemons.postfix import DOMAIN, SystemLog
+from tests.e2e.hosts import Hosts
+from tests.e2e.node import READY_SECONDS, RaftNode
+from tests.e2e.test_quarantine_lines import ANN, MARK, SENDER, MailHost
+from tests.support.helpers import eventually
+
+QUICK_RETRIES = "queue_run_delay = 1s\nminimal_backoff_time = 1s\nmaximal_backoff_time = 1s\n"
+FORGED = f"forged@{DOMAIN}"
+"""The bounces to this sender arrive in the test's mailbox."""
+
+
+@pytest.fixture(scope="module")
+def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[MailHost, RaftNode]]:
+    with Hosts(2) as hosts, ExitStack() as stack:
+        node = RaftNode(hosts, 1, tmp_path_factory.mktemp("full"))
+        node.init()
+        node.launch("--quarantine", "127.0.0.1:9779", "--quarantine-size", "50K")
+        stack.callback(node.stop)
+        eventually(lambda: node.command("status").returncode == 0 and node.leader(), READY_SECONDS, "the node leads")
+        yield MailHost(hosts, system_log, node), node
+
+
+def marked(subject: str, kilobytes: int) -> str:
+    return f"{MARK}Subject: {subject}\r\n\r\n" + ("x" * 98 + "\r\n") * 10 * kilobytes
+
+
+def test_waiting_mail_is_held_after_a_discard_at_either_limit(site: tuple[MailHost, RaftNode]) -> None:
+    host, node = site
+    with host.postfix(QUICK_RETRIES) as postfix:
+
+        def wait_until_held(count: int) -> None:
+            eventually(lambda: postfix.log().count("held as") == count, READY_SECONDS, "the message is held")
+
+        def refuse_then_discard(subject: str, kilobytes: int) -> None:
+            deferred = postfix.log().count("status=deferred")
+            host.send(marked(subject, kilobytes), ANN)
+            eventually(lambda: postfix.log().count("status=deferred") > deferred, what="the message waits")
+            assert node.asked("quarantine", "discard", "--sender", SENDER, "--yes")["discarded"] == 1
+
+        host.send(marked("first", 30), ANN)
+        wait_until_held(1)
+        refuse_then_discard("beyond the size", 30)
+        wait_until_held(2)
+        node.said("quarantine", "settings", "messages=1")
+        refuse_then_discard("beyond the count", 1)
+        wait_until_held(3)
+        assert host.release("beyond the count") == [ANN]
+        assert postfix.delivered("beyond the count")
+
+
+def test_a_bounce_says_nothing_of_the_quarantine(site: tuple[MailHost, RaftNode]) -> None:
+    host, _ = site
+    with host.postfix("maximal_queue_lifetime = 0\n") as postfix:
+        with host.client() as smtp:
+            smtp.sendmail(FORGED, [ANN], marked("too much", 60).encode())
+        eventually(lambda: "Diagnostic-Code" in postfix.mailbox(), READY_SECONDS, "the bounce has arrived")
+        eventually(lambda: not postfix.queued(), what="the queue is empty")
+        bounce = postfix.mailbox()
+        assert "451 4.3.0 temporary failure" in " ".join(bounce.split())
+        assert re.findall(r"(?i)quarantine|raftcluster|lmtp|discard|:9779|51200", bounce) == []
