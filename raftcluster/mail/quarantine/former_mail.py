@@ -17,7 +17,7 @@ import os
 import shutil
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -43,6 +43,9 @@ log = logging.getLogger("raftcluster.quarantine")
 _KEY: Final = b"quarantine/inherited"
 """The key of the local row with the `_Inheritance`."""
 _ROWS: Final = 100
+"""This many records are looked up in one read on the tick thread."""
+_REST_SECONDS: Final = 0.002
+"""The comparison pauses this long between its steps, so that checks of mail go first."""
 
 
 class _Inheritance(NamedTuple):
@@ -97,17 +100,24 @@ class FormerMail(Background):
 
     def _set_aside(self) -> None:
         inheritance = self._inheritance()
+        with closing(self._store.walk()) as parts:
+            for ids in parts:
+                self._set_aside_among(ids, inheritance)
+                if self._closed.wait(_REST_SECONDS):
+                    return
+
+    def _set_aside_among(self, ids: Sequence[str], inheritance: _Inheritance) -> None:
         founding = id_at(inheritance.founded_at)
         end = max(founding, id_at(inheritance.changed_at))
-        later = [ident for ident in self._store.ids() if inheritance.newest < ident < end]
+        later = [ident for ident in ids if inheritance.newest < ident < end]
         for start in range(0, len(later), _ROWS):
+            if self._closed.wait(_REST_SECONDS):
+                return
             for ident in self._context.host.query(NAME, partial(_read_unrecorded, later[start : start + _ROWS])):
                 with suppress(FileNotFoundError):
                     file = self._store.folder / ident
                     if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
                         self._move(file)
-            if self._closed.is_set():
-                return
 
     def _inheritance(self) -> _Inheritance:
         """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
