@@ -21,6 +21,12 @@ _TIMES = ("time", "since", "captured", "expires")
 """Fields in milliseconds of cluster time, beside those that end in `_ms`."""
 
 
+class Harmless(str):
+    """A text that its maker has escaped for the terminal already, so that it is printed as it is."""
+
+    __slots__ = ()
+
+
 def is_json() -> bool:
     """True if the current command was given --json."""
     return bool(click.get_current_context().meta.get(JSON))
@@ -124,6 +130,8 @@ def text(value: Cell) -> str:
     """The text of one cell."""
     if type(value) is str and value.isprintable():
         return value
+    if isinstance(value, Harmless):
+        return str(value)
     if value is None:
         return "-"
     if isinstance(value, bool):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import sys
-from functools import partial
 from typing import Any
 
 import click
@@ -12,7 +11,8 @@ from click.core import ParameterSource
 
 from raftcluster.cli import output
 from raftcluster.cli import quarantine_upkeep as upkeep
-from raftcluster.cli.common import Commands, Duration, Since, author, control, pages
+from raftcluster.cli.common import Commands, Duration, Since, author, control
+from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
 from raftcluster.errors import OutcomeUnknown, Rejected
 
 _ID_DIGITS = 32
@@ -28,40 +28,44 @@ def quarantine() -> None:
 
 
 @quarantine.command("list")
-@click.option("--sender", help="Only senders that contain this text.")
+@click.option("--sender", help="Only senders that contain this text, in the envelope or in the From header.")
 @click.option("--recipient", help="Likewise for any recipient, also before aliases were expanded.")
+@click.option("--address", help="Likewise for senders and recipients together.")
+@click.option("--subject", help="Only subjects that contain this text.")
+@click.option("--exact", is_flag=True, help="Take the addresses as whole ones, so that ann@ does not find joann@.")
 @click.option("--since", type=Since(), help="Begin at this age or local time: 30m, 7d, 2026-11-24.", show_default="all")
-def list_(**search: Any) -> None:
+@click.option("--before", type=Since(), help="End at this age or local time.", show_default="now")
+@click.option("--newest", type=click.IntRange(min=1), metavar="N", help="Only the newest N, with the newest first.")
+def list_(newest: int | None, **terms: Any) -> None:
     """List the messages in the order in which they were captured.
 
-    `first` is the first recipient, `reason` the subject.
+    An address is also found without its extension, as it was before SRS, and by both spellings of an international
+    domain. `first` is the first recipient that was found, and `why` is what a filter has written into the header.
     """
-    fetch = partial(control().quarantine.list, **{name: value for name, value in search.items() if value})
-    output.result([_readable(each) for each in pages(fetch, "messages")], _show_messages)
-
-
-def _show_messages(found: list[dict[str, Any]]) -> None:
-    rows = [{**each, "delivered": f"{each['delivered']} of {each['recipients']}"} for each in found]
-    output.records("id", "captured", "node", "sender", "first", "delivered", "size", "reason")(rows)
+    found = find_messages({name: value for name, value in terms.items() if value not in (None, "")}, newest)
+    output.result([_readable(each) for each in (found if newest else reversed(found))], show_messages)
 
 
 @quarantine.command()
 @click.argument("id")
 @click.option("--headers", is_flag=True, help="Also show the message's header.")
 def show(id: str, headers: bool) -> None:
-    """Show envelope and recipients of the message ID."""
-    found = _readable(control().quarantine.show(id))
+    """Show envelope and recipients of the message ID, and why it is held."""
+    found = {**_readable(control().quarantine.show(id)), **description(id)}
     output.result({**found, "headers": control().quarantine.headers(id)} if headers else found, _show_message)
 
 
 def _show_message(found: dict[str, Any]) -> None:
     columns = ("number", "address", "state", "node", "author", "claims", "deliveries", "orcpt", "detail")
-    output.facts({name: value for name, value in found.items() if name not in ("recipients", "headers")})
+    facts = {name: value for name, value in found.items() if name not in ("recipients", "headers")}
+    if facts.get("subject") == facts["reason"]:
+        del facts["reason"]
+    output.facts({name: harmless(value) if isinstance(value, str) else value for name, value in facts.items()})
     states = {"delivered": "handed to Postfix"}
     recipients = [{**each, "state": states.get(each["state"], each["state"])} for each in found["recipients"]]
     output.records(*columns)(recipients)
     if "headers" in found:
-        click.echo("\n".join(["", *(output.text(f"{name}: {value}") for name, value in found["headers"])]))
+        click.echo("\n".join(["", *(harmless(f"{name}: {value}") for name, value in found["headers"])]))
 
 
 @quarantine.command()

@@ -87,6 +87,7 @@ CLI_IMPORTS = (
     "raftcluster.internal.volumes",
     "raftcluster.internal.without_mail",
     "raftcluster.mail.files.limits",
+    "raftcluster.mail.text",
 )
 """The command line uses the public API only, and the limits of what it reads."""
 

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
@@ -52,9 +52,9 @@ from raftcluster.mail.quarantine.machine import (
     read_usage,
 )
 from raftcluster.mail.quarantine.matching import original_address, to_terms
-from raftcluster.mail.quarantine.reading import END
+from raftcluster.mail.quarantine.reading import END, skip_earlier
 from raftcluster.mail.quarantine.room import cluster_remedy
-from raftcluster.mail.quarantine.search import Search, SearchPage
+from raftcluster.mail.quarantine.search import FoundMessage, Search, SearchPage, describe
 from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
 from raftcluster.mail.quarantine.settings import (
     DEFAULT_RETENTION,
@@ -64,6 +64,9 @@ from raftcluster.mail.quarantine.settings import (
     read_settings,
 )
 from raftcluster.mail.quarantine.verdict import read_verdict
+
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
 """A message with this lifetime, the default one, is held for the retention of the settings."""
@@ -197,7 +200,8 @@ class Quarantine:
         self._enable_feature = enable_feature
         self._keys: list[bytes] = []
         self._open: OpenMessage | None = None
-        self.open_here: OpenMessage | None = None
+        self.index: SearchIndex | None = None
+        """The index that speeds up `search`. A node that keeps the messages itself sets it."""
         self._deliver: Deliver | None = None
         self._closed = threading.Event()
 
@@ -313,7 +317,8 @@ class Quarantine:
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
-            return read_page(tables, now, start, limit, QUARANTINE_PAGE_BYTES)
+            position, is_reached = skip_earlier(tables, start, since * 1000) if since else (start, True)
+            return read_page(tables, now, position, limit, QUARANTINE_PAGE_BYTES) if is_reached else ([], position)
 
         found, last = self._host.query(NAME, read, consistency=consistency)
         summaries = (_summary(each, sender, recipient, address) for each in found if each.captured >= since * 1000)
@@ -365,10 +370,24 @@ class Quarantine:
         """
         terms = to_terms(sender, recipient, address, subject, since, before, exact)
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
-        search = Search(self._host, self.open_here or self._open, terms)
+        search = Search(self._host, self._open_here(), self.index, terms)
         return search.page(_ident(cursor) if cursor else END, limit, consistency)
 
     asearch = twin(search)
+
+    def describe(self, id: str) -> FoundMessage:
+        """Return one message as `search` does: with its From header, its subject, and why it is held.
+
+        Args:
+            id: The id of the message.
+
+        Raises:
+            UnknownMessage: The quarantine holds no such message.
+        """
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
+        return describe(message, self._open_here())
+
+    adescribe = twin(describe)
 
     def is_malware(self, id: str) -> bool:
         """Say whether a filter calls a message malware, by the whole header of the message as it was captured.
@@ -774,6 +793,10 @@ class Quarantine:
     def close(self) -> None:
         """Stop proposing outcomes. `Node.close` calls this, and a second call does nothing."""
         self._closed.set()
+
+    def _open_here(self) -> OpenMessage | None:
+        """Return the function with which a search reads messages. It must not wait for other hosts."""
+        return self.index.open_message if self.index else self._open
 
     def _not_attached(self) -> Rejected:
         return Rejected(

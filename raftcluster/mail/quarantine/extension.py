@@ -17,6 +17,7 @@ from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
 from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
+from raftcluster.mail.quarantine.search import INDEX_FOLDER
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -44,7 +45,7 @@ class QuarantineExtension(Extension):
 
     name = "quarantine"
     calls = CALLS
-    folders = (FOLDER, FORMER_FOLDER)
+    folders = (FOLDER, FORMER_FOLDER, INDEX_FOLDER)
     audit_trails = (audit.QuarantineTrail(),)
     event_kinds = audit.EVENT_KINDS
 

@@ -1,11 +1,17 @@
-"""The header of a held message as text. Its sender wrote it: it may be malformed, and the caller must escape it."""
+"""The header of a held message as a mail client shows it. Its sender wrote it, so the caller must escape it.
+
+The module `email` of the standard library takes the label of a character set at its word, and so damages much of the
+mail that clients show well. It also leaves a character undecoded that is split over two encoded words.
+"""
 
 from __future__ import annotations
 
+import binascii
 import re
+from collections.abc import Iterator
 from contextlib import suppress
-from email.errors import MessageError
-from email.header import decode_header
+from encodings.aliases import aliases
+from itertools import groupby
 from typing import Final
 
 from raftcluster.internal.limits import KIB
@@ -14,24 +20,53 @@ QUARANTINE_HEADER_BYTES: Final = 64 * KIB
 """This much of a message's header is read. It fits a frame when it is decoded."""
 
 
-_FIELD: Final = re.compile(r"([!-9;-~]+)[ \t]*:(.*)", re.DOTALL)
-_FOLD: Final = re.compile(r"\r\n[ \t]+")
-_WORD: Final = r"=\?[^?\s]{1,40}\?[BbQq]\?[!->@-~]{0,998}\?="
-_WORDS: Final = re.compile(rf"{_WORD}(?: {_WORD})*")
+_FIELD: Final = re.compile(rb"^([!-9;-~]+)[ \t]*:(.*)", re.MULTILINE)
+_FOLD: Final = re.compile(rb"\r?\n[ \t]+")
+_WORD: Final = re.compile(r"=\?([^?\s]{1,40})\?([BbQq])\?([ ->@-~]{0,4000})\?=")
+_WORDS: Final = re.compile(rf"{_WORD.pattern}(?:[ \t]*{_WORD.pattern})*")
+_CHARSET: Final = re.compile(rb'^content-type[ \t]*:.*?charset="?([\w.:-]{1,40})', re.IGNORECASE | re.MULTILINE)
+_NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/]")
+
+_WESTERN: Final = "cp1252"
+_CODECS: Final = {*aliases.values(), "cp874", "koi8_u"}
+"""Only these names are looked up, because Python remembers for ever each name that it has not found."""
+_LABELS: Final = {
+    "iso_8859_8_i": "iso8859_8",
+    "iso_8859_8_e": "iso8859_8",
+    "iso_8859_6_i": "iso8859_6",
+    "iso_8859_6_e": "iso8859_6",
+    "windows_874": "cp874",
+    "windows_31j": "cp932",
+    "windows_949": "cp949",
+    "unicode_1_1_utf_8": "utf_8",
+}
+"""Labels that browsers know and Python does not."""
+_SUPERSETS: Final = {
+    "ascii": _WESTERN,
+    "latin_1": _WESTERN,
+    "iso8859_9": "cp1254",
+    "iso8859_11": "cp874",
+    "tis_620": "cp874",
+    "gb2312": "gb18030",
+    "gbk": "gb18030",
+    "euc_kr": "cp949",
+    "shift_jis": "cp932",
+    "big5": "cp950",
+    "iso2022_jp": "iso2022_jp_ext",
+}
+"""Senders label text with the first character set although it has signs of the second, so clients read the second."""
 
 
-def read_headers(message: bytes) -> list[tuple[str, str]]:
-    """The names and values in their order, unfolded, with the encoded words of RFC 2047 decoded."""
-    header = (b"\r\n" + message[:QUARANTINE_HEADER_BYTES]).partition(b"\r\n\r\n")[0]
-    lines = _FOLD.sub(" ", header.decode("utf-8", "backslashreplace")).split("\r\n")
-    return [(found[1], _WORDS.sub(_decoded, found[2].strip())) for found in map(_FIELD.fullmatch, lines) if found]
+def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
+    """Return the names and values of the fields in their order, unfolded, with the encoded words of RFC 2047 decoded.
 
-
-def _decoded(words: re.Match[str]) -> str:
-    with suppress(MessageError, LookupError, ValueError):
-        text = "".join(part.decode(charset or "ascii", "replace") for part, charset in decode_header(words[0]))
-        return text.encode("utf-8", "backslashreplace").decode()  # UTF-7 can encode lone surrogates.
-    return words[0]
+    If `names` are given, in lower case, only those fields are returned.
+    """
+    beginning = message[:QUARANTINE_HEADER_BYTES]
+    header = _FOLD.sub(b" ", beginning[: header_end(beginning)])
+    label = found[1].decode() if (found := _CHARSET.search(header)) else ""
+    fields = ((name.decode(), value) for name, value in _FIELD.findall(header))
+    return [(name, _text(value.strip(), label)) for name, value in fields if not names or name.lower() in names]
 
 
 def header_end(message: bytes) -> int:
@@ -42,3 +77,50 @@ def header_end(message: bytes) -> int:
         if (position := message.find(empty_line)) >= 0:
             return position
     return len(message)
+
+
+def _text(value: bytes, body_label: str) -> str:
+    """Decode a field. Raw bytes that are not UTF-8 are taken to be in the character set of the body."""
+    text = _strictly(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
+    if text is None:
+        text = value.decode(_WESTERN, "replace")
+    text = _WORDS.sub(lambda words: "".join(_decoded(words[0])), text)
+    return text.encode("utf-8", "backslashreplace").decode()  # UTF-7 can encode lone surrogates.
+
+
+def _decoded(words: str) -> Iterator[str]:
+    """Decode adjacent encoded words. Those in one character set are joined first, as a character may span two."""
+    for codec, run in groupby(_WORD.finditer(words), key=lambda word: _codec(word[1])):
+        data = b"".join(_bytes(word[2], word[3]) for word in run)
+        text = _strictly(data, codec or "utf_8")
+        if text is None:
+            text = data.decode(codec or _WESTERN, "replace")
+        yield text
+
+
+def _bytes(encoding: str, text: str) -> bytes:
+    if encoding in "Qq":
+        return binascii.a2b_qp(text, header=True)
+    digits = _NOT_BASE64.sub("", text)
+    return binascii.a2b_base64((digits[:-1] if len(digits) % 4 == 1 else digits) + "==")
+
+
+def _strictly(data: bytes, *candidates: str | None) -> str | None:
+    """Return the text in the first of these codecs in which the bytes are valid."""
+    for codec in filter(None, candidates):
+        with suppress(UnicodeError):
+            return data.decode(codec)
+    return None
+
+
+def _codec(label: str) -> str | None:
+    """Return Python's codec for the label of a character set, or None if it has none. A language may follow a `*`."""
+    name = re.sub(r"[-:.]", "_", label.partition("*")[0].lower()).removeprefix("x_")
+    name = _LABELS.get(name) or aliases.get(name, name)
+    if name not in _CODECS:
+        return None
+    try:
+        b"\0\0\0\0".decode(name, "replace")  # This refuses a codec that makes no text, such as zlib.
+    except LookupError:
+        return None
+    return _SUPERSETS.get(name, name)

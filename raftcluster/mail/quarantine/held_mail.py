@@ -30,9 +30,11 @@ from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.headers import read_headers
+from raftcluster.mail.quarantine.index import SearchIndex
 from raftcluster.mail.quarantine.machine import UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.room import StoreRoom
+from raftcluster.mail.quarantine.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
@@ -84,9 +86,10 @@ class HeldMail:
         self._loop = ""
         self.room = StoreRoom(host, self.store)
         quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
-        quarantine.open_here = self.store.open
+        self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
+        quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold)
-        self.threads = (self.receiver, self.room, self._only_copies, self.copies)
+        self.threads = (self.receiver, self.room, self.index, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
     def close(self) -> None:
@@ -98,7 +101,8 @@ class HeldMail:
 
         The errors are those of `MessageStore.put` and `Quarantine.capture`.
         """
-        digest, headers = hashlib.sha256(message).digest(), read_headers(message)
+        digest = hashlib.sha256(message).digest()
+        headers = read_headers(message, "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
         with self._stored(envelope, digest, message) as ident:
             try:

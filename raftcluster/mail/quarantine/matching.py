@@ -62,7 +62,8 @@ def to_terms(
     sender: str, recipient: str, address: str, subject: str, since: float, before: float | None, exact: bool
 ) -> Terms:
     """Return the terms for the arguments of `Quarantine.search`. Raises `Rejected` for one that is invalid."""
-    for name, text in {"sender": sender, "recipient": recipient, "address": address, "subject": subject}.items():
+    texts: dict[str, object] = {"sender": sender, "recipient": recipient, "address": address, "subject": subject}
+    for name, text in texts.items():
         if not isinstance(text, str) or (text and not fold(text)):  # A blank term would find every message.
             raise invalid(name, text, "give the text to search for")
     end = math.inf if before is None else before

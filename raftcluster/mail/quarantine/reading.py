@@ -51,6 +51,15 @@ class State(NamedTuple):
         return cls(*codec.unpack(row))
 
 
+class Step(NamedTuple):
+    """The messages in a range of ids that may fit a search."""
+
+    ids: list[bytes]
+    """They are in descending order."""
+    start: bytes
+    """The range begins at this id. It is empty if no message is older."""
+
+
 class Heading(NamedTuple):
     """The fields by which a person knows a message."""
 
@@ -70,6 +79,20 @@ def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, Held
         records = host.query(NAME, partial(_read_records, ids[position : position + _RECORDS]))
         yield from records
         position += len(records)
+
+
+def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes, bool]:
+    """Pass over up to `STATE_ROWS` messages after the id `after` that were captured before `since`.
+
+    Returns the last id that was passed over, and whether a later message or the end was reached. No record is read.
+    The time in an id cannot stand in for that of the capture: it is days older if Postfix had to try again.
+    """
+    rows = tables.scan(STATES, after + b"\0" if after else b"", limit=STATE_ROWS)
+    for ident, row in rows:
+        if State.of(row).captured >= since:
+            return after, True
+        after = ident
+    return after, len(rows) < STATE_ROWS
 
 
 def read_beginning(open_message: OpenMessage | None, content: Content) -> bytes | None:
@@ -101,7 +124,7 @@ def read_heading(beginning: bytes | None, content: Content) -> Heading:
     """
     if beginning is None:
         return Heading("", content.reason if is_kept_by_node(content) else "")
-    fields = [(name.lower(), value) for name, value in read_headers(beginning)]
+    fields = [(name.lower(), value) for name, value in read_headers(beginning, "from", "subject")]
     authors = ", ".join(value for name, value in fields if name == "from")  # Mail clients differ in which they show.
     subject = next((value for name, value in fields if name == "subject"), "")
     return Heading(cut(authors), cut(subject))

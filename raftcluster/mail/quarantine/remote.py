@@ -37,6 +37,7 @@ class RemoteQuarantine(ApiPart):
 
     list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
     search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
+    describe, adescribe = CALLS.call("quarantine.describe", Quarantine.describe, right="change")
     is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
     show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
     headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")

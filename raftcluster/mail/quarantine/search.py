@@ -1,14 +1,14 @@
 """The search for held messages, newest first.
 
 Whatever is returned has just been read from its record and its header. A call works for a limited time, and then says
-where the next one goes on.
+where the next one goes on. The `index`, where a host has one, tells it which messages it need not read.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.internal.backward_scan import scan_back
@@ -20,8 +20,10 @@ from raftcluster.mail.quarantine.matching import Terms
 from raftcluster.mail.quarantine.reading import (
     END,
     STATE_ROWS,
+    Heading,
     OpenMessage,
     State,
+    Step,
     has_whole_header,
     is_kept_by_node,
     read_beginning,
@@ -31,6 +33,11 @@ from raftcluster.mail.quarantine.reading import (
 )
 from raftcluster.mail.quarantine.verdict import Verdict, read_verdict
 
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.index import SearchIndex
+
+INDEX_FOLDER: Final = "quarantine-index"
+"""The index is in this folder of the data directory."""
 QUARANTINE_SEARCH_SECONDS: Final = 0.8
 """After this long, a search returns what it has found so far."""
 _PAGE_BYTES: Final = MIB // 2
@@ -80,21 +87,13 @@ class SearchPage(NamedTuple):
     """This many messages were passed over although their From header or subject may fit: this host cannot read them."""
 
 
-class _Step(NamedTuple):
-    """The messages in a range of ids that may fit a search."""
-
-    ids: list[bytes]
-    """They are in descending order."""
-    start: bytes
-    """The range begins at this id. It is empty if no message is older."""
-
-
 class Search:
     """One call of `Quarantine.search`. Thread: any but the tick thread."""
 
-    def __init__(self, host: Host, open_message: OpenMessage | None, terms: Terms) -> None:
+    def __init__(self, host: Host, open_message: OpenMessage | None, index: SearchIndex | None, terms: Terms) -> None:
         self._host = host
         self._open = open_message
+        self._index = index
         self._terms = terms
         self._found: list[FoundMessage] = []
         self._size = 0
@@ -113,8 +112,12 @@ class Search:
 
     def _examine(self, stop: bytes) -> Iterator[bytes]:
         """Examine the messages before `stop`, and yield again and again the id down to which that is done."""
+        complete = self._index if self._index and self._index.catch_up() else None
         while stop:
-            step = self._walk(stop)
+            step = complete.step(self._terms, stop) if complete else None
+            if step is None:
+                complete = None
+                step = self._walk(stop)
             for ident, message in read_records(self._host, step.ids):
                 if message is not None:
                     self._consider(message)
@@ -122,18 +125,20 @@ class Search:
             stop = step.start
             yield stop
 
-    def _walk(self, stop: bytes) -> _Step:
+    def _walk(self, stop: bytes) -> Step:
+        """Go through the next ids themselves, and leave out those that are known not to fit."""
         rows = read_states(self._host, b"", stop)
         start = rows[-1][0] if len(rows) == STATE_ROWS else b""
-        return _Step([ident for ident, row in rows if self._terms.is_in_time(State.of(row).captured)], start)
+        ids = [ident for ident, row in rows if self._terms.is_in_time(State.of(row).captured)]
+        unfitting = self._index.unfitting(self._terms, ids[-1], ids[0] + b"\0") if self._index and ids else set()
+        return Step([ident for ident in ids if ident not in unfitting], start)
 
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
         envelope = message.envelope
         terms = self._terms
-        if terms.recipient and not Terms(recipient=terms.recipient, exact=terms.exact).found_recipients(
-            envelope, "", ""
-        ):
+        for_recipient = Terms(recipient=terms.recipient, exact=terms.exact)
+        if not for_recipient.found_recipients(envelope, "", ""):  # The header need not be read then.
             return
         beginning = read_beginning(self._open, content)
         heading = read_heading(beginning, content)
@@ -141,25 +146,7 @@ class Search:
         if not numbers:
             self._unread += beginning is None and self._could_fit(message)
             return
-        verdict = Verdict("", malware=False) if beginning is None else read_verdict(beginning)
-        is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
-        found = FoundMessage(
-            id=content.id.hex(),
-            captured=message.captured,
-            expires=message.expires,
-            node=content.node,
-            sender=envelope.sender,
-            first=envelope.recipients[numbers[0] - 1].address,
-            recipients=len(envelope.recipients),
-            delivered=message.delivered,
-            size=content.size,
-            reason=content.reason,
-            numbers=numbers,
-            from_header=heading.from_header,
-            subject=heading.subject,
-            why=verdict.why or ("" if is_kept_by_node(content) else content.reason),
-            malware=verdict.malware if is_known else None,
-        )
+        found = _described(message, beginning, heading, numbers)
         self._found.append(found)
         self._size += len(codec.pack(list(found)))
 
@@ -169,6 +156,37 @@ class Search:
         subject = self._terms.subject if is_kept_by_node(content) else ""
         known = self._terms._replace(sender="", address="", subject=subject)
         return bool(known.found_recipients(message.envelope, "", content.reason))
+
+
+def describe(message: HeldMessage, open_message: OpenMessage | None) -> FoundMessage:
+    """Return a message as a search without terms finds it."""
+    beginning = read_beginning(open_message, message.content)
+    numbers = Terms().found_recipients(message.envelope, "", "")
+    return _described(message, beginning, read_heading(beginning, message.content), numbers)
+
+
+def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, numbers: list[int]) -> FoundMessage:
+    content = message.content
+    envelope = message.envelope
+    verdict = Verdict("", malware=False) if beginning is None else read_verdict(beginning)
+    is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
+    return FoundMessage(
+        id=content.id.hex(),
+        captured=message.captured,
+        expires=message.expires,
+        node=content.node,
+        sender=envelope.sender,
+        first=envelope.recipients[numbers[0] - 1].address,
+        recipients=len(envelope.recipients),
+        delivered=message.delivered,
+        size=content.size,
+        reason=content.reason,
+        numbers=numbers,
+        from_header=heading.from_header,
+        subject=heading.subject,
+        why=verdict.why or ("" if is_kept_by_node(content) else content.reason),
+        malware=verdict.malware if is_known else None,
+    )
 
 
 def _read_span(tables: ReadTables, now: int) -> list[bytes]:

@@ -36,7 +36,8 @@ class _Sign(NamedTuple):
 
 
 _SYMBOL: Final = (
-    rb"(?<![\w-])(?:\w{1,40}_VIRUS|VIRUS_FOUND|CLAMAV|AV:[\w./-]{1,100})(?![\w-])(?:\([-\d.]{1,9}\)\[[^]]{1,100}\])?"
+    rb"(?<![\w-])(?:\w{1,40}_VIRUS|VIRUS_FOUND|JUST_EICAR|CLAMAV|AV:[\w./-]{1,100})(?![\w-])"
+    rb"(?:\([-\d.]{1,9}\)\[[^]]{1,100}\])?"
 )
 """A scanner's finding among the symbols of rspamd, SpamAssassin or amavis. `CLAM_VIRUS_FAIL` is none."""
 

@@ -1,0 +1,101 @@
+"""How `raftcluster quarantine list` and `show` find held messages, and print what their senders have written."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import click
+
+from raftcluster.cli import output
+from raftcluster.cli.common import control, pages
+from raftcluster.errors import Rejected
+from raftcluster.mail.text import readable
+
+_CELL_CHARACTERS: Final = 60
+"""A list shows this much of a text, so that one long subject does not widen every row."""
+_PAGE: Final = 100
+_RELEASED_TERMS: Final = {"sender", "recipient", "address", "since"}
+"""A node of version 0.2 has no search, but its list takes these terms."""
+
+
+def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
+    """Return up to `most` of the messages that fit the terms of `Quarantine.search`, with the newest first."""
+    try:
+        return _search(terms, most)
+    except Rejected as error:
+        given = {name: value for name, value in terms.items() if value is not False}
+        if not _is_unknown_call(error) or given.keys() - _RELEASED_TERMS:
+            raise
+    listed = list(pages(partial(control().quarantine.list, **given), "messages"))
+    return [{**each, "subject": each["reason"]} for each in listed[::-1][:most]]
+
+
+def description(ident: str) -> dict[str, Any]:
+    """Return what the header of a message says. That is nothing at a node of version 0.2."""
+    try:
+        found = control().quarantine.describe(ident)
+    except Rejected as error:
+        if _is_unknown_call(error):
+            return {}
+        raise
+    return {name: found[name] for name in ("from_header", "subject", "why", "malware")}
+
+
+def show_messages(found: Sequence[Mapping[str, Any]]) -> None:
+    """Print a table of messages whose addresses are text."""
+    rows = [
+        {
+            **each,
+            "from": _cell(each.get("from_header") or each["sender"]),
+            "first": _cell(each["first"]),
+            "delivered": f"{each['delivered']} of {each['recipients']}",
+            "subject": _cell(each["subject"]),
+            "why": _cell(("MALWARE " if each.get("malware") else "") + each.get("why", "")),
+        }
+        for each in found
+    ]
+    output.records("id", "captured", "from", "first", "delivered", "subject", "why")(rows)
+
+
+def harmless(text: str) -> output.Harmless:
+    """Return a text of a message as a mail client shows it, with escapes for what would control the terminal."""
+    return output.Harmless(readable(text))
+
+
+def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = []
+    unread = 0
+    cursor = ""
+    while True:
+        page = control().quarantine.search(cursor, most - len(found) if most else _PAGE, **terms)
+        found += page["messages"]
+        unread += page["unread"]
+        cursor = page["next"]
+        if not cursor or len(found) == most:
+            break
+        _show_progress(f"searched {page['progress']:.0%}, found {len(found)}")
+    _show_progress("")
+    if unread:
+        click.echo(
+            f"The From header of {unread} messages was not searched, because this host does not have them. "
+            "Search on a host that runs with --quarantine and has its copies.",
+            err=True,
+        )
+    return found
+
+
+def _show_progress(text: str) -> None:
+    if sys.stderr.isatty():
+        click.echo(f"\r{text:<40}\r", err=True, nl=False)
+
+
+def _cell(text: str) -> output.Harmless:
+    shown = readable(text)
+    return output.Harmless(shown if len(shown) <= _CELL_CHARACTERS else f"{shown[: _CELL_CHARACTERS - 3]}...")
+
+
+def _is_unknown_call(error: Rejected) -> bool:
+    return error.subject in ("quarantine.search", "quarantine.describe")

@@ -1,0 +1,170 @@
+"""The file of the search index: an SQLite database with the texts by which each held message can be found."""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+import threading
+import zlib
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from raftcluster import codec
+from raftcluster.mail.quarantine.matching import Terms, fold
+
+_NAME: Final = "index.sqlite"
+_VERSION: Final = 1
+"""Raise this when the table changes, or the way in which its texts are made. Each host then builds its index anew."""
+_SCHEMA: Final = f"""
+    BEGIN;
+    CREATE TABLE entries (
+        id BLOB PRIMARY KEY, captured INTEGER, expires INTEGER, size INTEGER, is_read INTEGER,
+        senders BLOB, recipients BLOB, subject BLOB, checksum INTEGER
+    ) WITHOUT ROWID;
+    CREATE INDEX by_expiry ON entries (expires);
+    CREATE INDEX unread ON entries (id) WHERE NOT is_read;
+    PRAGMA user_version = {_VERSION};
+    COMMIT;
+"""
+_CONDITIONS: Final = {
+    "sender": "(instr(senders, :sender) OR NOT is_read)",
+    "recipient": "instr(recipients, :recipient)",
+    "address": "(instr(senders, :address) OR instr(recipients, :address) OR NOT is_read)",
+    "subject": "(instr(subject, :subject) OR NOT is_read)",
+}
+"""The condition for each term of a search. A message whose header was not read may fit any sender and any subject."""
+
+
+class Entry(NamedTuple):
+    """What the index has about one message. The texts are folded, with one spelling on each line."""
+
+    id: bytes
+    captured: int
+    expires: int
+    size: int
+    """The size of the message's record, as the cluster counts it."""
+    is_read: int
+    """This is 1 if the header was read, and 0 if this host did not have the message."""
+    senders: bytes
+    recipients: bytes
+    subject: bytes
+
+
+def to_lines(texts: Iterable[str]) -> bytes:
+    """Return texts in the form in which an `Entry` has them."""
+    return "\n".join(dict.fromkeys(map(fold, texts))).encode()
+
+
+class IndexFile:
+    """The entries of the index. Any thread may call the methods, which raise `sqlite3.Error` and `OSError`."""
+
+    def __init__(self, folder: Path) -> None:
+        """Open the file in `folder`, or create both so that only the node's user can read them."""
+        folder.mkdir(mode=0o700, exist_ok=True)
+        (folder / _NAME).touch(mode=0o600)  # SQLite gives its journal the same mode.
+        self._lock = threading.RLock()
+        self._database = sqlite3.connect(folder / _NAME, check_same_thread=False)
+        try:
+            self._prepare()
+            ((count, size),) = self._select("SELECT count(*), total(size) FROM entries")
+        except sqlite3.Error:
+            self._database.close()
+            raise
+        self.usage = (count, int(size))
+        """The number of entries and the sum of their sizes, to be compared with the cluster's."""
+
+    def close(self) -> None:
+        """Close the file. Later calls raise `sqlite3.Error`."""
+        with self._lock:
+            self._database.close()
+
+    def entries(self, start: bytes, stop: bytes) -> dict[bytes, Entry]:
+        """Return the entries from `start` to before `stop` by their ids. Raises `sqlite3.Error` if one is damaged."""
+        return self._entries("id >= ? AND id < ?", (start, stop))
+
+    def fitting(self, terms: Terms, start: bytes, stop: bytes, limit: int) -> list[bytes]:
+        """Return up to `limit` ids from `start` to before `stop` whose messages may fit, the last one first."""
+        texts = {name: fold(getattr(terms, name)).encode() for name in _CONDITIONS if getattr(terms, name)}
+        conditions = ["id >= :start", "id < :stop", *(_CONDITIONS[name] for name in texts)]
+        conditions += ["captured >= :since", "captured < :before"]
+        return self._ids(
+            f"SELECT id FROM entries WHERE {' AND '.join(conditions)} ORDER BY id DESC LIMIT :limit",
+            {**texts, "start": start, "stop": stop, "since": terms.since, "before": terms.before, "limit": limit},
+        )
+
+    def unfitting(self, terms: Terms, start: bytes, stop: bytes) -> set[bytes]:
+        """Return the ids from `start` to before `stop` whose entries are intact and do not fit."""
+        with self._lock:
+            known = self.entries(start, stop)
+            return known.keys() - self.fitting(terms, start, stop, len(known))
+
+    def id_before(self, stop: bytes, distance: int) -> bytes:
+        """Return the id that comes this many entries before `stop`. It is empty if there are fewer."""
+        ids = self._ids("SELECT id FROM entries WHERE id < ? ORDER BY id DESC LIMIT 1 OFFSET ?", (stop, distance - 1))
+        return ids[0] if ids else b""
+
+    def unread(self, stop: bytes, limit: int) -> list[bytes]:
+        """Return up to `limit` ids before `stop` of messages whose header was not read, the last one first."""
+        return self._ids("SELECT id FROM entries WHERE NOT is_read AND id < ? ORDER BY id DESC LIMIT ?", (stop, limit))
+
+    def older(self, ident: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, Entry]:
+        """Return up to `limit` entries before `ident`, and as many whose expiry and id come before `expiry`."""
+        by_id = self._entries("id < ? LIMIT ?", (ident, limit))
+        return by_id | self._entries("(expires, id) < (?, ?) LIMIT ?", (*expiry, limit))
+
+    def change(self, gone: Iterable[bytes], entries: Sequence[Entry] = ()) -> None:
+        """Remove the entries with the ids in `gone`, and add or replace `entries`, in one transaction."""
+        with self._lock:
+            count, size = self.usage
+            with self._database:
+                for ident in (*gone, *(entry.id for entry in entries)):
+                    for (old,) in self._database.execute("SELECT size FROM entries WHERE id = ?", (ident,)).fetchall():
+                        if type(old) is not int:
+                            raise sqlite3.DatabaseError("an entry has no size")
+                        self._database.execute("DELETE FROM entries WHERE id = ?", (ident,))
+                        count -= 1
+                        size -= old
+                rows = [(*entry, _checksum(entry)) for entry in sorted(entries)]  # Ascending ids fill the pages better.
+                self._database.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+            self.usage = (count + len(entries), size + sum(entry.size for entry in entries))
+
+    def _prepare(self) -> None:
+        self._database.execute("PRAGMA secure_delete = ON")  # Nothing of a discarded message stays in a free page.
+        self._database.execute("PRAGMA temp_store = MEMORY")  # Nothing is written outside the data directory.
+        ((version,),) = self._select("PRAGMA user_version")
+        if version == 0:
+            self._database.executescript(_SCHEMA)
+        elif version != _VERSION:
+            raise sqlite3.DatabaseError("another version of raftcluster has written the file")
+
+    def _entries(self, condition: str, parameters: Any) -> dict[bytes, Entry]:
+        entries = {}
+        for *fields, checksum in self._select(f"SELECT * FROM entries WHERE {condition}", parameters):
+            if _checksum(fields) != checksum:
+                raise sqlite3.DatabaseError("an entry differs from its checksum")
+            entry = Entry(*fields)
+            entries[entry.id] = entry
+        return entries
+
+    def _ids(self, query: str, parameters: Any) -> list[bytes]:
+        ids = [ident for (ident,) in self._select(query, parameters)]
+        if any(type(ident) is not bytes for ident in ids):
+            raise sqlite3.DatabaseError("an entry has no id")
+        return ids
+
+    def _select(self, query: str, parameters: Any = ()) -> list[Any]:
+        with self._lock:
+            try:
+                return self._database.execute(query, parameters).fetchall()
+            except UnicodeDecodeError as error:  # SQLite has quoted damaged bytes in its error.
+                raise sqlite3.DatabaseError("the schema is damaged") from error
+
+
+def remove_index(folder: Path) -> None:
+    """Delete the index with its journal, as far as that is possible."""
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+def _checksum(fields: Sequence[Any]) -> int:
+    return zlib.crc32(codec.pack(list(fields)))

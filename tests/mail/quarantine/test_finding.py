@@ -1,0 +1,61 @@
+"""`raftcluster quarantine list` and `show` at real nodes, with mail that has come by LMTP."""
+
+from __future__ import annotations
+
+import json
+import smtplib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from tests.mail.quarantine.test_holding import Host, host, send
+from tests.support.clusters import Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+__all__ = ["host"]
+
+INVOICE = (
+    "From: Supplier <billing@supplier.example>\r\nSubject: Facture\u00a0: 1\u202f200\x1b[2J\r\n"
+    "X-Virus-Status: Clean\r\nX-Virus-Status: Infected (Test.Sample)\r\n\r\nBody\r\n"
+).encode()
+
+
+def test_the_commands_find_and_explain_held_mail(host: Host) -> None:
+    invoice = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
+    long = host.hold(b"Subject: " + b"long " * 150 + b"\r\nX-Spam: Yes\r\n\r\nBody\r\n")
+    eventually(host.keeper.index.catch_up, what="the index is complete")
+    assert host.listed() == [invoice, long]
+    assert host.listed("--newest", "5") == [long, invoice]
+    assert host.listed("--newest", "1") == [long]
+    assert host.listed("--sender", "billing@supplier.example", "--recipient", "dora@example.org") == [invoice]
+    assert host.listed("--subject", "facture : 1 200") == [invoice]
+    assert host.listed("--before", "1h") == []
+    table = run(host.path, "quarantine", "list").stdout
+    assert "Supplier <billing@supplier.example>" in table
+    assert "Facture\u00a0: 1\u202f200\\x1b[2J" in table
+    assert "MALWARE X-Virus-Status: Infected (Test.Sample)" in table
+    assert max(map(len, table.splitlines())) < 260
+    assert "Facture\u00a0: 1\u202f200\\x1b[2J" in run(host.path, "quarantine", "show", invoice).stdout
+    assert json.loads(run(host.path, "quarantine", "show", invoice, "--json").stdout)["malware"] is True
+    assert (host.path / INDEX_FOLDER).is_dir()
+    run(host.path, "destroy", "--confirm", "test", "--keep-software")
+    eventually(lambda: not (host.path / INDEX_FOLDER).exists(), what="the index is removed")
+
+
+def test_another_host_finds_the_mail_by_its_header(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
+        assert cluster[0].keeper is not None
+        with smtplib.LMTP(*cluster[0].keeper.receiver.address, local_hostname="mx1", timeout=60) as client:
+            client.ehlo()
+            ident = send(client, INVOICE)[0].split()[-1]
+
+        def found() -> list[Any]:
+            return cluster[1].quarantine.search(sender="billing@supplier.example").messages
+
+        eventually(found, what="the copy is found")
+        assert [each.id for each in found()] == [ident]
+        assert cluster[1].quarantine.is_malware(ident)

@@ -1,0 +1,97 @@
+"""What is read from the header of a held message: its texts as a mail client shows them, and the filters' verdict."""
+
+from __future__ import annotations
+
+import base64
+from itertools import permutations
+
+import pytest
+
+from raftcluster.mail.quarantine.headers import read_headers
+from raftcluster.mail.quarantine.verdict import read_verdict
+from raftcluster.mail.text import readable
+
+
+def word(label: str, data: bytes) -> bytes:
+    return b"=?%b?B?%b?=" % (label.encode(), base64.b64encode(data))
+
+
+def subject(value: bytes, *others: bytes) -> str:
+    return readable(dict(read_headers(b"\r\n".join([b"Subject: " + value, *others, b"", b"Body"])))["Subject"])
+
+
+@pytest.mark.parametrize(
+    ("label", "codec", "text"),
+    [
+        ("utf-8", "utf-8", "Facture\u00a0: 1\u202f200"),
+        ("utf-8", "utf-8", "会議\u3000資料"),
+        ("utf-8", "utf-8", "نامه\u200cها"),
+        ("utf-8", "utf-8", "\U0001f469\u200d\U0001f4bb \U0001fae9 \U0001f3f4\U000e0067\U000e007f"),
+        ("UTF-8*de", "utf-8", "Grüße"),
+        ("iso-8859-8-i", "iso8859-8", "שלום"),
+        ("windows-874", "cp874", "ใบแจ้งหนี้"),
+        ("gb2312", "gbk", "會議 镕"),
+        ("ISO-8859-1", "cp1252", "“5 €” à payer"),
+        ("ks_c_5601-1987", "cp949", "똠양꿍 주문"),
+        ("x-sjis", "cp932", "①請求書"),
+        ("iso-2022-jp", "iso2022_jp_ext", "ｾｰﾙ案内"),
+        ("unknown-8bit", "utf-8", "Grüße"),
+        ("zlib", "cp1252", "Grüße"),
+    ],
+)
+def test_a_subject_reads_as_in_a_mail_client(label: str, codec: str, text: str) -> None:
+    assert subject(word(label, text.encode(codec))) == text
+
+
+def test_encoded_words_are_read_as_careless_senders_write_them() -> None:
+    data = "发票通知".encode("gbk")
+    assert subject(word("gb2312", data[:3]) + b"\r\n\t " + word("GB2312", data[3:])) == "发票通知"
+    assert subject(b" ".join(word("iso-2022-jp", part.encode("iso2022_jp")) for part in ("請求", "書"))) == "請求書"
+    assert subject(b"=?utf-8?B?R3LDvA?==?latin1?q?=DFe an_alle?= !") == "Grüße an alle !"
+
+
+def test_raw_bytes_are_utf_8_or_else_in_the_character_set_of_the_body_or_else_western() -> None:
+    russian = b'Content-Type: text/plain;\r\n charset="koi8-r"'
+    assert subject("Счёт".encode(), russian) == "Счёт"
+    assert subject("Счёт".encode("koi8-r"), russian) == "Счёт"
+    assert subject("Grüße".encode("latin-1")) == "Grüße"
+
+
+def test_what_controls_a_terminal_or_reorders_text_is_escaped() -> None:
+    shown = subject(word("utf-8", "a\x1b[2J\x9b\r\n\u202efdp\u2067\u2028\tb\u200f".encode()))
+    assert shown == r"a\x1b[2J\x9b\r\n\u202efdp\u2067\u2028 b"
+
+
+@pytest.mark.parametrize(
+    ("field", "malware"),
+    [
+        ("X-Virus-Status: Infected (Test.Sample-1)", True),
+        ("x-virus: Test.Sample-1", True),
+        ("X-Virus: Infected, Test.Sample-1", True),
+        ("X-Spamd-Result: JUST_EICAR(0.00)[Test.Sample-1]", True),
+        ("X-Virus: Clean.Looking.Name", True),
+        ("X-Amavis-Alert: INFECTED, message contains virus: Test.Sample-1", True),
+        ("X-Spam-Virus: Yes (Test.Sample-1)", True),
+        ("X-Example-MailScanner: Found to be infected", True),
+        ("X-Amavis-Alert: BANNED, message contains .exe", False),
+        ("X-Spam-Status: Yes, score=9.1 required=5.0 tests=BAYES_99", False),
+        ("X-Spamd-Result: default: False [7.00 / 15.00]; CLAM_VIRUS_FAIL(0.00)[timeout]", False),
+        ("X-Spam: Yes", False),
+    ],
+)
+def test_a_filters_field_says_why_a_message_is_held(field: str, malware: bool) -> None:
+    assert read_verdict(f"Subject: Hello\r\n{field}\r\n\r\nX-Virus: only in the body".encode()) == (field, malware)
+
+
+def test_a_scanners_symbol_is_picked_from_a_long_report() -> None:
+    rspamd = b"X-Spamd-Result: default: True [20.0 / 15.0];\r\n\tARC_NA(0.00)[];\r\n\tCLAM_VIRUS(20.00)[Test.Sample]"
+    amavis = b"X-Spam-Status: Yes, score=8\r\n tests=[AV:Test.Phish.7=6, HTML_MESSAGE=0.001]"
+    assert read_verdict(rspamd) == ("X-Spamd-Result: CLAM_VIRUS(20.00)[Test.Sample]", True)
+    assert read_verdict(amavis) == ("X-Spam-Status: AV:Test.Phish.7", True)
+
+
+def test_a_forged_clean_never_hides_a_real_infected() -> None:
+    harmless = [b"X-Virus-Status: Clean", b"X-Virus: Clean", b"X-Spam-Status: No, score=-5"]
+    assert read_verdict(b"\r\n".join(harmless)) == ("", False)
+    for fields in permutations([*harmless, b"X-Spam: Yes", b"X-Virus-Status: Infected (A)"]):
+        assert read_verdict(b"\r\n".join(fields)) == ("X-Virus-Status: Infected (A)", True)

@@ -1,0 +1,195 @@
+"""The search index: it saves the reading of messages, and no state of it changes what a search finds."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftcluster.mail.quarantine import index, reading, search, store
+from raftcluster.mail.quarantine.api import id_at
+from raftcluster.mail.quarantine.index import SearchIndex
+from tests.support.held_messages import Shelf
+
+
+class IndexedShelf(Shelf):
+    """A shelf with an index whose thread does not run, so that the test says when it keeps up."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.folder = folder
+        self.file = folder / "index.sqlite"
+        self.index = SearchIndex(self.host, folder, self.open)
+        self.restart()
+
+    def restart(self) -> None:
+        self.index.close()
+        self.index = SearchIndex(self.host, self.folder, self.open)
+        self.quarantine.index = self.index
+
+    def fill(self) -> list[str]:
+        return [self.hold(f"From: author{number}@example.com", f"Subject: Topic {number}.") for number in range(30)]
+
+    def reads_for(self, ident: str, **terms: str) -> int:
+        """Assert that a search finds just this message, and return the number of messages that it has opened."""
+        self.opened = 0
+        assert self.found(**terms) == [ident]
+        return self.opened
+
+
+@pytest.fixture
+def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedShelf]:
+    """The steps are so small that thirty messages need several of each kind."""
+    for module in (index, reading, search):
+        monkeypatch.setattr(module, "STATE_ROWS", 7)
+    monkeypatch.setattr(index, "_NEWEST_ROWS", 3)
+    monkeypatch.setattr(index, "_STEP_ENTRIES", 8)
+    monkeypatch.setattr(index, "_STEP_IDS", 2)
+    monkeypatch.setattr(index, "_REST_SECONDS", 0.0)
+    made = IndexedShelf(tmp_path / "index")
+    yield made
+    made.index.close()
+
+
+def test_a_search_is_right_before_the_index_is_built_and_reads_only_what_fits_afterwards(shelf: IndexedShelf) -> None:
+    ids = shelf.fill()
+    assert shelf.reads_for(ids[4], sender="author4@") == 30
+    shelf.index.keep_up()
+    assert shelf.reads_for(ids[4], sender="author4@") == 1
+    assert shelf.reads_for(ids[0], subject="topic 0.") == 1
+    assert shelf.found() == ids[::-1]
+    shelf.restart()
+    shelf.opened = 0
+    shelf.index.keep_up()
+    assert shelf.opened == 0
+    assert shelf.reads_for(ids[4], address="author4@") == 1
+
+
+def test_mail_that_the_index_has_not_seen_is_found_even_under_an_old_id(shelf: IndexedShelf) -> None:
+    ids = shelf.fill()
+    shelf.index.keep_up()
+    new = shelf.hold("Subject: New")
+    assert shelf.found(subject="new") == [new]
+    since = shelf.host.now / 1000 + 0.5
+    late = shelf.hold("Subject: Retried", id=id_at(int(ids[5][:12], 16) + 1))
+    shelf.quarantine.discard(ids[9])
+    assert shelf.found(subject="retried") == [late]
+    assert shelf.found(since=since) == [late]
+    assert not shelf.index.is_complete
+    shelf.index.keep_up()
+    assert shelf.index.is_complete
+
+
+def test_list_reads_no_record_from_before_since(shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch) -> None:
+    ids = shelf.fill()
+    since = shelf.quarantine.show(ids[-2]).captured / 1000
+    tables = shelf.host.tables["quarantine"]
+    read = []
+    get = tables.get
+    monkeypatch.setattr(tables, "get", lambda table, key: read.append(key.hex()) or get(table, key))
+    page = shelf.quarantine.list(since=since)
+    while not page.messages:
+        page = shelf.quarantine.list(page.next, since=since)
+    assert [each.id for each in page.messages] == ids[-2:]
+    assert read == ids[-2:]
+
+
+def test_nothing_of_discarded_or_expired_mail_stays_in_the_private_file(shelf: IndexedShelf) -> None:
+    ids = shelf.fill()
+    shelf.hold("Subject: Short-lived", lifetime=60.0)
+    shelf.fill()
+    shelf.index.keep_up()
+    assert b"short-lived" in shelf.file.read_bytes()
+    shelf.host.now += 60_000
+    for ident in shelf.found(sender="author7@"):
+        shelf.quarantine.discard(ident)
+    shelf.index.keep_up()
+    assert list(shelf.folder.iterdir()) == [shelf.file]
+    assert b"author7@" not in shelf.file.read_bytes()
+    assert b"short-lived" not in shelf.file.read_bytes()
+    assert ids[8] in shelf.found(sender="author8@")
+    assert shelf.folder.stat().st_mode & 0o777 == 0o700
+    assert shelf.file.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_message_whose_expiry_was_put_off_stays_in_the_index(shelf: IndexedShelf) -> None:
+    ident = shelf.hold("Subject: Claimed", lifetime=60.0)
+    shelf.fill()
+    shelf.index.keep_up()
+    shelf.host.propose("quarantine", ["claim", bytes.fromhex(ident), 1, "id", "mx1", "root", 600_000])
+    assert shelf.index.catch_up()
+    assert shelf.reads_for(ident, subject="claimed") == 1
+
+
+def test_a_copy_that_arrives_later_is_found_at_once(shelf: IndexedShelf) -> None:
+    ids = shelf.fill()
+    files = dict(shelf.files)
+    shelf.files.clear()
+    shelf.index.keep_up()
+    assert sum(page.unread for page in shelf.pages(sender="author4@")) == 30
+    shelf.files.update(files)
+    assert shelf.found(sender="author4@") == [ids[4]]
+    for _ in range(2):
+        shelf.index.keep_up()
+    assert shelf.reads_for(ids[4], sender="author4@") == 1
+
+
+def test_the_index_of_other_records_is_corrected_as_after_a_restore(shelf: IndexedShelf) -> None:
+    shelf.fill()
+    shelf.index.keep_up()
+    shelf.index.close()
+    restored = IndexedShelf(shelf.folder)
+    ids = restored.fill()
+    assert restored.found(sender="author4@") == [ids[4]]
+    restored.index.keep_up()
+    assert restored.index.is_complete
+    assert restored.reads_for(ids[4], sender="author4@") == 1
+    restored.index.close()
+
+
+@pytest.mark.parametrize("damage", ["text", "noise", "cut", "pages"])
+def test_a_damaged_index_hides_nothing_and_is_built_anew(shelf: IndexedShelf, damage: str) -> None:
+    ids = shelf.fill()
+    shelf.index.keep_up()
+    shelf.restart()
+    intact = shelf.file.read_bytes()
+    noise = random.Random(1).randbytes(len(intact))
+    damaged = {
+        "text": intact.replace(b"author4@", b"authorX@"),
+        "noise": noise,
+        "cut": intact[:5000],
+        "pages": intact[:4096] + noise[4096:],
+    }
+    shelf.file.write_bytes(damaged[damage])
+    for _ in range(2):
+        assert shelf.found(sender="author4@") == [ids[4]]
+        shelf.index.keep_up()
+    assert shelf.reads_for(ids[4], sender="author4@") == 1
+
+
+def test_damage_that_a_search_meets_does_not_reach_the_caller(shelf: IndexedShelf) -> None:
+    ids = shelf.fill()
+    shelf.index.keep_up()
+    shelf.file.write_bytes(b"no database" * 1000)
+    assert shelf.found(sender="author4@") == [ids[4]]
+    shelf.index.keep_up()
+    assert shelf.reads_for(ids[4], sender="author4@") == 1
+
+
+def test_on_a_full_disk_the_index_does_not_grow_and_hides_nothing(
+    shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    shelf.fill()
+    shelf.index.keep_up()
+    before = shelf.file.read_bytes()
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "QUARANTINE_RESERVE_BYTES", 1 << 62)
+        ident = shelf.hold("Subject: No room")
+        shelf.index.keep_up()
+        assert shelf.reads_for(ident, subject="no room") == 1
+    assert shelf.file.read_bytes() == before
+    assert "free disk space" in caplog.text
+    shelf.index.keep_up()
+    assert shelf.index.is_complete
