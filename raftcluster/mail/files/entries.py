@@ -47,7 +47,7 @@ class Line(NamedTuple):
     text: str
 
 
-class Entry(NamedTuple):
+class TableEntry(NamedTuple):
     """A logical line: one that begins at the margin, and the indented ones that continue it."""
 
     lines: list[Line]
@@ -73,7 +73,7 @@ class Doubt(NamedTuple):
     remedy: str
 
 
-def read_entries(text: str) -> Iterator[Entry]:
+def read_entries(text: str) -> Iterator[TableEntry]:
     """Yield the logical lines of a table or a pattern file."""
     number = 1
     position = 0
@@ -81,7 +81,7 @@ def read_entries(text: str) -> Iterator[Entry]:
         number += text.count("\n", position, found.start())
         position = found.start()
         lines = enumerate(found[0].split("\n"), number)
-        yield Entry([Line(at, line.strip(" \t")) for at, line in lines if at == number or _CONTENT.match(line)])
+        yield TableEntry([Line(at, line.strip(" \t")) for at, line in lines if at == number or _CONTENT.match(line)])
 
 
 def count_entries(name: str, text: str) -> int:
@@ -139,7 +139,7 @@ def _is_same_value(one: str, other: str) -> bool:
     return one.split() == other.split() or (one.upper() == other.upper() and bool(_ACTION.fullmatch(one.upper())))
 
 
-def _doubt_key_and_value(entry: Entry) -> Iterator[Doubt]:
+def _doubt_key_and_value(entry: TableEntry) -> Iterator[Doubt]:
     key, value = entry.split()
     line = entry.lines[0]
     if not _PLAIN_KEY.fullmatch(key) and (found := _USELESS_KEY.search(key)):

@@ -78,14 +78,14 @@ class Use:
 
 
 @dataclass(frozen=True, slots=True)
-class TableFinding(Finding):
+class FileFinding(Finding):
     """A finding about one file of the folder."""
 
     name: str
     """The file that it concerns. For a mistyped name, this is the file that was probably meant."""
 
 
-def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -> list[TableFinding]:
+def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -> list[FileFinding]:
     """Find the settings of Postfix that defeat the shared files. This runs no program and changes nothing.
 
     Args:
@@ -100,7 +100,7 @@ def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -
     uses = find_uses(configuration, folder)
     known = {use.name for use in uses if _readers(configuration, use.parameter)}
     values = dict(configuration.settings())
-    findings: dict[tuple[str, str, str], TableFinding] = {}
+    findings: dict[tuple[str, str, str], FileFinding] = {}
     # Many parameters inherit another's value, as `mime_header_checks` does. The source has the shorter name.
     for use in sorted(uses, key=lambda each: len(each.setting)):
         if use.name in known and not (_readers(configuration, use.parameter) or use.runs_commands or use.has_secrets):
@@ -127,11 +127,11 @@ def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
     return uses
 
 
-def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path) -> TableFinding | None:
+def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path) -> FileFinding | None:
     """Return the gravest finding about one use, if there is any."""
 
-    def finding(level: Literal["error", "warning"], problem: str, remedy: str, name: str = use.name) -> TableFinding:
-        return TableFinding(level, "tables", use.setting, f"Postfix's {use.setting} {problem}.", remedy, name)
+    def finding(level: Literal["error", "warning"], problem: str, remedy: str, name: str = use.name) -> FileFinding:
+        return FileFinding(level, "tables", use.setting, f"Postfix's {use.setting} {problem}.", remedy, name)
 
     if use.runs_commands:
         problem = f"names {folder}, so a shared file could run commands, and the node writes none"

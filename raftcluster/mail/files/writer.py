@@ -17,7 +17,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
-from raftcluster.mail.files.usage import CHANGED, TableFinding, Use, check_tables, find_uses
+from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, find_uses
 from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
 from raftcluster.storage.directory import sync_directory
@@ -141,7 +141,7 @@ class Writer:
         return True
 
 
-def _describe(finding: TableFinding) -> str:
+def _describe(finding: FileFinding) -> str:
     return f"{finding.problem} {finding.remedy}"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftcluster.mail.files.content import PATTERNS
-from raftcluster.mail.files.writer import CHANGED
+from raftcluster.mail.files.usage import CHANGED
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.restrictions import classes
