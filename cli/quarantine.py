@@ -50,7 +50,7 @@ def list_(newest: int | None, **terms: Any) -> None:
 @click.argument("id")
 @click.option("--headers", is_flag=True, help="Also show the message's header.")
 def show(id: str, headers: bool) -> None:
-    """Show envelope and recipients of the message ID, and why it is held."""
+    """Show the message ID, its recipients, and why it is held."""
     found = {**_readable(control().quarantine.show(id)), **description(id)}
     output.result({**found, "headers": control().quarantine.headers(id)} if headers else found, _show_message)
 

@@ -80,7 +80,7 @@ def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
     _show_progress("")
     if unread:
         click.echo(
-            f"The From header of {unread} messages was not searched, because this host does not have them. "
+            f"Messages whose header was not searched, because this host does not have them: {unread}. "
             "Search on a host that runs with --quarantine and has its copies.",
             err=True,
         )

@@ -89,7 +89,7 @@ CLI_IMPORTS = (
     "raftcluster.mail.files.limits",
     "raftcluster.mail.text",
 )
-"""The command line uses the public API only, and the limits of what it reads."""
+"""The command line uses the public API only, the limits of what it reads, and the escaping of what mail says."""
 
 STATE_MACHINES = {
     "raftcluster.config.machine": "raftcluster.config",

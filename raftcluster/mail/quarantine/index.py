@@ -30,14 +30,14 @@ from raftcluster.internal.machine_parts import NUMBER, read_number
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
-from raftcluster.mail.quarantine.index_file import Entry, IndexFile, remove_index, to_lines
+from raftcluster.mail.quarantine.index_file import IndexEntry, IndexFile, remove_index, to_lines
 from raftcluster.mail.quarantine.machine import EXPIRIES, NAME, STATES, HeldMessage, read_acts, read_usage
 from raftcluster.mail.quarantine.matching import Terms, recipient_spellings, sender_spellings
 from raftcluster.mail.quarantine.reading import (
     END,
     STATE_ROWS,
+    MessageState,
     OpenMessage,
-    State,
     Step,
     read_beginning,
     read_heading,
@@ -191,7 +191,7 @@ class SearchIndex(Background):
             file.change(changes.discarded)
             if older := file.older(changes.first_id, changes.first_expiry, STATE_ROWS):
                 rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be put off.
-                _renew(file, older, {ident: State.of(row) for ident, row in rows})
+                _renew(file, older, {ident: MessageState.of(row) for ident, row in rows})
             self._last_act = changes.last_act
             self._compare(file, changes.newest, changes.newest[-1][0] if changes.newest else END, END)
             self.is_complete = file.usage == changes.usage
@@ -199,7 +199,7 @@ class SearchIndex(Background):
 
     def _compare(self, file: IndexFile, rows: Sequence[tuple[bytes, bytes]], start: bytes, stop: bytes) -> None:
         """Make the entries from `start` to before `stop` those of `rows`, which are all the states in that range."""
-        states = {ident: State.of(row) for ident, row in rows}
+        states = {ident: MessageState.of(row) for ident, row in rows}
         known: set[bytes] = set()
         while stop > start:  # After a restore or many discards, the range may have far more entries than states.
             middle = max(start, file.id_before(stop, STATE_ROWS))
@@ -226,20 +226,20 @@ class SearchIndex(Background):
         self._lacks_room = lacks_room
         return not lacks_room
 
-    def _entries(self, states: Mapping[bytes, State]) -> list[Entry]:
+    def _entries(self, states: Mapping[bytes, MessageState]) -> list[IndexEntry]:
         """Make the entries of these messages. One that has expired gets no texts, but counts until it is removed."""
         entries = []
         for ident, message in read_records(self._host, list(states)):
             state = states[ident]
-            blank = Entry(ident, state.captured, state.expires, state.size, 1, b"", b"", b"")
+            blank = IndexEntry(ident, state.captured, state.expires, state.size, 1, b"", b"", b"")
             entries.append(blank if message is None else self._entry(message))
         return entries
 
-    def _entry(self, message: HeldMessage) -> Entry:
+    def _entry(self, message: HeldMessage) -> IndexEntry:
         beginning = read_beginning(self.open_message, message.content)
         heading = read_heading(beginning, message.content)
         envelope = message.envelope
-        return Entry(
+        return IndexEntry(
             id=message.content.id,
             captured=message.captured,
             expires=message.expires,
@@ -271,7 +271,7 @@ class SearchIndex(Background):
             raise Unavailable("the node is closed", subject=self._host.name)
 
 
-def _renew(file: IndexFile, entries: Mapping[bytes, Entry], states: Mapping[bytes, State]) -> set[bytes]:
+def _renew(file: IndexFile, entries: Mapping[bytes, IndexEntry], states: Mapping[bytes, MessageState]) -> set[bytes]:
     """Remove those of the entries that have no state, and give the others their expiry. Return the ids that stay."""
     kept = {
         ident: entry

@@ -36,7 +36,7 @@ _CONDITIONS: Final = {
 """The condition for each term of a search. A message whose header was not read may fit any sender and any subject."""
 
 
-class Entry(NamedTuple):
+class IndexEntry(NamedTuple):
     """What the index has about one message. The texts are folded, with one spelling on each line."""
 
     id: bytes
@@ -52,7 +52,7 @@ class Entry(NamedTuple):
 
 
 def to_lines(texts: Iterable[str]) -> bytes:
-    """Return texts in the form in which an `Entry` has them."""
+    """Return texts in the form in which an `IndexEntry` has them."""
     return "\n".join(dict.fromkeys(map(fold, texts))).encode()
 
 
@@ -79,7 +79,7 @@ class IndexFile:
         with self._lock:
             self._database.close()
 
-    def entries(self, start: bytes, stop: bytes) -> dict[bytes, Entry]:
+    def entries(self, start: bytes, stop: bytes) -> dict[bytes, IndexEntry]:
         """Return the entries from `start` to before `stop` by their ids. Raises `sqlite3.Error` if one is damaged."""
         return self._entries("id >= ? AND id < ?", (start, stop))
 
@@ -108,12 +108,12 @@ class IndexFile:
         """Return up to `limit` ids before `stop` of messages whose header was not read, the last one first."""
         return self._ids("SELECT id FROM entries WHERE NOT is_read AND id < ? ORDER BY id DESC LIMIT ?", (stop, limit))
 
-    def older(self, ident: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, Entry]:
+    def older(self, ident: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, IndexEntry]:
         """Return up to `limit` entries before `ident`, and as many whose expiry and id come before `expiry`."""
         by_id = self._entries("id < ? LIMIT ?", (ident, limit))
         return by_id | self._entries("(expires, id) < (?, ?) LIMIT ?", (*expiry, limit))
 
-    def change(self, gone: Iterable[bytes], entries: Sequence[Entry] = ()) -> None:
+    def change(self, gone: Iterable[bytes], entries: Sequence[IndexEntry] = ()) -> None:
         """Remove the entries with the ids in `gone`, and add or replace `entries`, in one transaction."""
         with self._lock:
             count, size = self.usage
@@ -138,12 +138,12 @@ class IndexFile:
         elif version != _VERSION:
             raise sqlite3.DatabaseError("another version of raftcluster has written the file")
 
-    def _entries(self, condition: str, parameters: Any) -> dict[bytes, Entry]:
+    def _entries(self, condition: str, parameters: Any) -> dict[bytes, IndexEntry]:
         entries = {}
         for *fields, checksum in self._select(f"SELECT * FROM entries WHERE {condition}", parameters):
             if _checksum(fields) != checksum:
                 raise sqlite3.DatabaseError("an entry differs from its checksum")
-            entry = Entry(*fields)
+            entry = IndexEntry(*fields)
             entries[entry.id] = entry
         return entries
 

@@ -36,7 +36,7 @@ _RECORDS: Final = 100
 _RECORD_BYTES: Final = MIB // 4
 
 
-class State(NamedTuple):
+class MessageState(NamedTuple):
     """A row of the table of states. Times are cluster time in milliseconds."""
 
     captured: int
@@ -46,7 +46,7 @@ class State(NamedTuple):
     """The size of the record in bytes."""
 
     @classmethod
-    def of(cls, row: bytes) -> State:
+    def of(cls, row: bytes) -> MessageState:
         """Unpack a row."""
         return cls(*codec.unpack(row))
 
@@ -89,7 +89,7 @@ def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes,
     """
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=STATE_ROWS)
     for ident, row in rows:
-        if State.of(row).captured >= since:
+        if MessageState.of(row).captured >= since:
             return after, True
         after = ident
     return after, len(rows) < STATE_ROWS

@@ -21,8 +21,8 @@ from raftcluster.mail.quarantine.reading import (
     END,
     STATE_ROWS,
     Heading,
+    MessageState,
     OpenMessage,
-    State,
     Step,
     has_whole_header,
     is_kept_by_node,
@@ -31,7 +31,7 @@ from raftcluster.mail.quarantine.reading import (
     read_records,
     read_states,
 )
-from raftcluster.mail.quarantine.verdict import Verdict, read_verdict
+from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.index import SearchIndex
@@ -129,7 +129,7 @@ class Search:
         """Go through the next ids themselves, and leave out those that are known not to fit."""
         rows = read_states(self._host, b"", stop)
         start = rows[-1][0] if len(rows) == STATE_ROWS else b""
-        ids = [ident for ident, row in rows if self._terms.is_in_time(State.of(row).captured)]
+        ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
         unfitting = self._index.unfitting(self._terms, ids[-1], ids[0] + b"\0") if self._index and ids else set()
         return Step([ident for ident in ids if ident not in unfitting], start)
 
@@ -168,7 +168,7 @@ def describe(message: HeldMessage, open_message: OpenMessage | None) -> FoundMes
 def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, numbers: list[int]) -> FoundMessage:
     content = message.content
     envelope = message.envelope
-    verdict = Verdict("", malware=False) if beginning is None else read_verdict(beginning)
+    verdict = FilterVerdict("", malware=False) if beginning is None else read_verdict(beginning)
     is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
     return FoundMessage(
         id=content.id.hex(),

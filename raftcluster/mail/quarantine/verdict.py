@@ -17,7 +17,7 @@ _VALUE_BYTES: Final = 128 * 1024
 """This much of one field is read. By default, Postfix cuts a field at 100 KiB."""
 
 
-class Verdict(NamedTuple):
+class FilterVerdict(NamedTuple):
     """What the filters say about a message."""
 
     why: str
@@ -65,10 +65,10 @@ _FIELD_END: Final = re.compile(rb"\n(?![ \t])")
 _PATTERNS: Final = [(re.compile(sign.name, re.IGNORECASE), re.compile(sign.value, re.IGNORECASE)) for sign in _SIGNS]
 
 
-def read_verdict(message: bytes) -> Verdict:
+def read_verdict(message: bytes) -> FilterVerdict:
     """Return what the filters say. The whole header is read, so that no amount of padding hides a field."""
     end = header_end(message)
-    verdict = Verdict("", malware=False)
+    verdict = FilterVerdict("", malware=False)
     gravest = len(_SIGNS)
     for field in _FIELD.finditer(message, 0, end):
         last = min(end, field.end() + _VALUE_BYTES)
@@ -78,7 +78,7 @@ def read_verdict(message: bytes) -> Verdict:
             if name.fullmatch(field[1]) and (found := pattern.search(value)):
                 telling = found[0] if _SIGNS[rank].value is _SYMBOL else value
                 why = (field[1] + b": " + telling).decode("utf-8", "replace")
-                verdict = Verdict(why[:WHY_CHARACTERS], _SIGNS[rank].is_malware)
+                verdict = FilterVerdict(why[:WHY_CHARACTERS], _SIGNS[rank].is_malware)
                 gravest = rank
                 break
     return verdict

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftcluster import Service
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
 from tests.mail.quarantine.test_holding import Host, host, send
 from tests.support.clusters import Cluster
@@ -59,3 +60,12 @@ def test_another_host_finds_the_mail_by_its_header(tmp_path: Path) -> None:
         eventually(found, what="the copy is found")
         assert [each.id for each in found()] == [ident]
         assert cluster[1].quarantine.is_malware(ident)
+
+
+def test_a_node_without_the_quarantine_finds_subjects_and_says_what_it_could_not_search(host: Host) -> None:
+    ident = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
+    host.running.close()
+    with Service(host.path, policy=None, ready_seconds=60, nameservers="none"):
+        assert host.listed("--subject", "facture", "--recipient", "dora@example.org") == [ident]
+        done = run(host.path, "quarantine", "list", "--sender", "billing@supplier.example")
+    assert "not searched, because this host does not have them: 1." in done.stderr
