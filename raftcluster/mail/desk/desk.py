@@ -273,7 +273,8 @@ def _typed_address(text: str) -> str:
         text = text.rpartition("<")[2].removesuffix(">").strip()
     if not 3 <= len(text) <= _TERM_CHARACTERS:
         raise Declined("Type an address, or at least three characters of one.")
-    return _EXTENSION.sub("", text)
+    # In an address that SRS or a mailing service has made, a plus sign may be a part of its code.
+    return text if "=" in text else _EXTENSION.sub("", text)
 
 
 class _Search(Selection):

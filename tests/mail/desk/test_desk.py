@@ -195,6 +195,13 @@ def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebCl
     assert [each["sender"] for each in found(web, "held", "mailer-daemon")] == [""]
 
 
+def test_a_rewritten_sender_is_found_in_both_forms(web: WebClient, lmtp: int) -> None:
+    rewritten = "SRS0=x+Yz=TQ=srs.example=carl@forwarder.example"
+    hold(lmtp, rewritten, ["vic@example.org"], "Forwarded", shown="Carl <private@other.example>")
+    for typed in (rewritten, "carl@srs.example"):
+        assert [each["sender"] for each in found(web, "held", typed)] == [rewritten]
+
+
 def test_waiting_mail_is_found_without_its_extension(service: Service, web: WebClient) -> None:
     check(service.node, "shop@example.net", "nora+shop@example.org")
     for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):

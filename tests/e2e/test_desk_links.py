@@ -1,0 +1,54 @@
+"""The help desk's links while a cluster has members of release 0.2, which is installed from the history."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.released.releases import SINCE_0_2, install
+from tests.support.checkout import ROOT
+from tests.support.commands import run
+from tests.support.helpers import eventually
+from tests.support.served import Cluster, Served
+from tests.support.web_client import WebClient, WebServed
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def answer(node: Served, token: str) -> int:
+    return WebClient(node.directory).get("/desk/session", token, "POST", "{}")[0]
+
+
+def issue(node: Served, name: str) -> str:
+    return run(node.directory, "web", "token", "--desk", name).stdout.strip().split("#token=")[1]
+
+
+def restart(cluster: Cluster, node: Served, version: Path) -> None:
+    node.stop()
+    node.code = version
+    node.start()
+    eventually(cluster.settled)
+
+
+def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+    released = install(SINCE_0_2[0], tmp_path_factory.mktemp("released"))
+    with Cluster(tmp_path, 2, WebServed) as cluster:
+        new = cluster.nodes[0]
+        old = cluster.grow()
+        eventually(cluster.settled)
+        restart(cluster, old, released)
+        assert run(old.directory, "web", "revoke").returncode == 0
+        former = issue(old, "Ann")
+        shared = issue(new, "Bob")
+        withdrawn = issue(new, "Cy")
+        new.client.withdraw_desk_link(withdrawn.split(".")[1])
+        eventually(cluster.settled)
+        assert [answer(new, former), answer(old, former)] == [401, 200]
+        assert [answer(new, shared), answer(old, shared)] == [200, 401]
+
+        restart(cluster, old, ROOT)
+        assert [answer(old, token) for token in (former, shared, withdrawn)] == [200, 200, 401]
+        assert run(old.directory, "web", "revoke").returncode == 0
+        assert [answer(old, token) for token in (former, shared)] == [401, 401]
+        eventually(lambda: answer(new, shared) == 401)
