@@ -62,7 +62,7 @@ def _reach(issued: dict[str, Any]) -> str:
     """Return where a link to the help desk is valid, and how it is ended."""
     if "id" not in issued:
         return (
-            "warning: only this node accepts the link, because it has no quorum or is older than 0.3; "
+            "warning: only this node accepts the link, because it cannot write to the cluster or is older than 0.3; "
             "the link is not listed, and only raftcluster web revoke ends it"
         )
     return f"valid at every host that runs 0.3 or later; to end it: raftcluster web withdraw {issued['id']}"

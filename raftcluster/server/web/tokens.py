@@ -15,7 +15,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.without_mail import without_mail
@@ -63,7 +63,7 @@ def issue(
         name = desk.strip()
         try:
             return {**desk_links.issue(node, name, expires, author), "expires": expires}
-        except (Unavailable, OutcomeUnknown) as error:
+        except (Unavailable, OutcomeUnknown, StorageRefusal) as error:
             log.warning("help desk: %r gives %s a link that only this node accepts: %s", author, name, error)
         scope = f"{DESK}-{name.encode().hex()}"
     claim = f"{scope}.{expires or 'never'}"
