@@ -29,7 +29,7 @@ from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.quarantine.api import Quarantine, RecipientState
-from raftcluster.mail.quarantine.delivery import DeliveryDeferred
+from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.matching import original_address
 from raftcluster.mail.quarantine.search import FoundMessage

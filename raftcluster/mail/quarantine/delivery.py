@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown
 from raftcluster.mail.quarantine.api import Deliver as Deliver
+from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import DeliveryFailed
 from raftcluster.mail.quarantine.marks import header_of, with_marks_renamed
@@ -33,10 +34,6 @@ up makes duplicates."""
 BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _BLOCK: Final = 256 * 1024
 _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
-
-
-class DeliveryDeferred(DeliveryFailed):
-    """The server is not reachable or has asked for patience, so a later release may work without any change."""
 
 
 class _Declarations(NamedTuple):
