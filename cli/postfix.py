@@ -12,7 +12,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, control, options, progress
-from raftcluster.errors import NotRunning
+from raftcluster.errors import ChecksFailed, NotRunning
 
 _FEATURES = ("policy", "quarantine", "files")
 
@@ -64,6 +64,30 @@ def _show_lines(result: dict[str, list[str]]) -> None:
     for line in result["lines"]:
         click.echo(os.fsencode(line))  # A value of the site keeps its bytes, in whatever encoding they are.
     progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix lacks nothing.")
+
+
+@postfix.command()
+@site_options
+@click.pass_context
+def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
+    """Name each setting that defeats greylisting, tables or quarantine.
+
+    An error loses or stalls mail; with a warning, mail flows, but not as intended. The exit code is 16 if there is
+    either, and 0 if there is none or the host has no Postfix.
+    """
+    found = raftcluster.check_postfix(_use(given), config_dir)
+    findings = [dataclasses.asdict(each) for each in found or ()]
+    output.result({"has_postfix": found is not None, "findings": findings}, _show_findings)
+    ctx.exit(ChecksFailed.exit_code if findings else 0)
+
+
+def _show_findings(result: dict[str, Any]) -> None:
+    for each in result["findings"]:
+        click.echo(output.text(f"{each['level']}: {each['feature']}: {each['setting']}"))
+        click.echo(f"  {output.text(each['problem'])}")
+        click.echo(f"  {output.text(each['remedy'])}")
+    if not result["findings"]:
+        click.echo("Nothing was found." if result["has_postfix"] else "This host has no Postfix.")
 
 
 def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:

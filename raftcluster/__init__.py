@@ -51,7 +51,8 @@ if typing.TYPE_CHECKING:
     from raftcluster.leases.api import Leases as Leases
     from raftcluster.leases.holder import Lease as Lease
     from raftcluster.notifications.api import Notifications as Notifications
-    from raftcluster.mail.postfix.api import postfix_lines as postfix_lines
+    from raftcluster.mail.postfix.api import check_postfix as check_postfix, postfix_lines as postfix_lines
+    from raftcluster.mail.postconf import Finding as Finding
     from raftcluster.mail.postfix.use import PostfixUse as PostfixUse
     from raftcluster.mail.quarantine.api import Quarantine as Quarantine
     from raftcluster.mail.quarantine.delivery import SmtpDelivery as SmtpDelivery
@@ -162,7 +163,8 @@ _HOMES: typing.Final = {
     "raftcluster.leases.machine": "LeaseHeld LeaseLost",
     "raftcluster.notifications.api": "Notifications",
     "raftcluster.notifications.machine": "Notification",
-    "raftcluster.mail.postfix.api": "postfix_lines",
+    "raftcluster.mail.postfix.api": "check_postfix postfix_lines",
+    "raftcluster.mail.postconf": "Finding",
     "raftcluster.mail.postfix.use": "PostfixUse",
     "raftcluster.mail.quarantine.api": "Quarantine",
     "raftcluster.mail.quarantine.delivery": "SmtpDelivery",

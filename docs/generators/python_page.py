@@ -57,7 +57,7 @@ GROUPS = {
     """,
     "Configuration, leases, notifications": "Config Leases Lease LeaseHeld LeaseLost Notifications Notification",
     "Quarantine": "Quarantine Envelope SmtpDelivery",
-    "Postfix": "PostfixUse postfix_lines",
+    "Postfix": "PostfixUse postfix_lines check_postfix Finding",
     "Shared files": "node.files",
     "Members and certificates": """
         node.members node.tokens node.certs rejoin readdress bury request_certificate write_bundle import_bundle

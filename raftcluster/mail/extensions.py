@@ -11,6 +11,7 @@ from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.policy.extension import PolicyExtension
+from raftcluster.mail.postfix.extension import PostfixExtension
 from raftcluster.mail.quarantine.extension import HoldingSettings, QuarantineExtension
 from raftcluster.mail.report.extension import ReportExtension
 
@@ -33,6 +34,7 @@ class MailExtensions:
         self.quarantine = QuarantineExtension(holding, self.maillog)
         self.files = FilesExtension(files)
         self.desk = DeskExtension(self.greylist, self.quarantine)
+        self.postfix = PostfixExtension(self.policy, self.quarantine)
 
     def __iter__(self) -> Iterator[Extension]:
-        return iter((self.maillog, self.greylist, self.policy, self.report, self.quarantine, self.files, self.desk))
+        return iter((self.maillog, self.greylist, self.policy, self.report, self.quarantine, self.files, self.desk, self.postfix))

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 
 from raftcluster.errors import Refusal
-from raftcluster.mail.postconf import read_configuration
-from raftcluster.mail.postfix import greylisting, quarantine_lines, shared_tables
+from raftcluster.mail.files.usage import check_tables
+from raftcluster.mail.postconf import Configuration, Finding, read_configuration
+from raftcluster.mail.postfix import greylisting, quarantine_check, quarantine_lines, shared_tables
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.use import PostfixUse, to_endpoint
 
@@ -41,3 +42,36 @@ def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = No
         node = to_endpoint(use.quarantine)
         quarantine_lines.add_lines(edits, configuration, node, to_endpoint(use.release), use.marked_by)
     return edits.lines
+
+
+def check_postfix(use: PostfixUse, directory: str | os.PathLike[str] | None = None) -> list[Finding] | None:
+    """Find the settings of this host's Postfix that defeat a feature in use.
+
+    Args:
+        use: The features, with the node's addresses.
+        directory: The directory of main.cf, if it is not Postfix's default.
+
+    Returns:
+        The findings, errors first; or None if this host has no Postfix.
+
+    Raises:
+        Refusal: The configuration cannot be read.
+    """
+    configuration = read_configuration(directory)
+    return None if configuration is None else findings_in(configuration, use)
+
+
+def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
+    """Return the findings about a configuration that has been read, each once and errors first."""
+    found: list[Finding] = []
+    if use.policy is not None:
+        found += greylisting.check(configuration, use.policy)
+    if use.files is not None:
+        tables = check_tables(configuration, use.files)
+        found += [Finding(each.level, each.feature, each.setting, each.problem, each.remedy) for each in tables]
+    if use.quarantine is not None:
+        node = to_endpoint(use.quarantine)
+        found += quarantine_check.check(configuration, node, to_endpoint(use.release), use.marked_by)
+    elif use.has_no_quarantine:
+        found += quarantine_check.check_without_quarantine(configuration)
+    return sorted(dict.fromkeys(found), key=lambda each: each.level != "error")

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
 from raftcluster.mail.postfix import paths
 from raftcluster.mail.postfix.restrictions import LISTS, classes
 from raftcluster.mail.postfix.table_text import is_table, read_entries
-from raftcluster.mail.postfix.use import Endpoint, to_endpoint
+from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
 
 TRANSPORT: Final = "quarantine"
 CONTENT_CHECKS: Final = ("header_checks", "mime_header_checks", "nested_header_checks", "body_checks")
@@ -60,7 +60,11 @@ def all_rules(configuration: Configuration, node: Endpoint) -> list[Rule]:
     for service in configuration.services.values():
         for name in service.overrides:
             rules += _rules_in(configuration, service, name, node) if name in names else ()
-    return rules
+    # Some parameters inherit the tables of another, as `nested_header_checks` does. The first names the source.
+    sources: dict[tuple[str, str], Rule] = {}
+    for rule in rules:
+        sources.setdefault((rule.table, rule.pattern), rule)
+    return list(sources.values())
 
 
 def acting_rules(configuration: Configuration, service: MasterService, node: Endpoint) -> list[Rule]:
@@ -90,6 +94,31 @@ def holds(configuration: Configuration, node: Endpoint, release: Endpoint) -> li
         for service in returns:
             found += [Hold(rule, (entrance, service), ()) for rule in acting_rules(configuration, service, node)]
     return found
+
+
+def effective_holds(
+    configuration: Configuration, entrance: MasterService, holds: Sequence[Hold], marked_by: Marker | None
+) -> list[Hold]:
+    """Return the holds of the mail from `entrance`, without those whose rule acts before the mark is added."""
+    marker = marked_by or paths.marker(configuration, entrance)
+    is_certain = marked_by is not None or marker != "milter" or paths.has_spam_milter(configuration, entrance)
+
+    def is_too_early(hold: Hold) -> bool:
+        is_on_arrival = len(hold.passed) == 1 and hold.rule.parameter == "header_checks"
+        return is_on_arrival and hold.rule.is_about_the_mark and marker != "client" and is_certain
+
+    return [each for each in holds if each.passed[0] == entrance and not is_too_early(each)]
+
+
+def applied_mappings(configuration: Configuration, hold: Hold) -> set[str]:
+    """Return the mappings that have been applied to a mail when it is held in this way."""
+    return set[str]().union(*(paths.mappings(configuration, each) for each in hold.passed))
+
+
+def missed_mappings(configuration: Configuration, hold: Hold) -> set[str]:
+    """Return the mappings that the mail would have got after the content filter, had it not been held."""
+    later = set[str]().union(*(paths.mappings(configuration, each) for each in hold.missed))
+    return later - applied_mappings(configuration, hold)
 
 
 def _rules_in(configuration: Configuration, service: MasterService | None, name: str, node: Endpoint) -> Iterator[Rule]:

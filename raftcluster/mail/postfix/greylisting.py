@@ -13,7 +13,7 @@ from raftcluster.mail.postfix import paths
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.restrictions import AT_RCPT, BEFORE_RCPT, LISTS, classes, flatten, restrictions
 from raftcluster.mail.postfix.table_text import is_table, read_entries
-from raftcluster.mail.postfix.use import Endpoint, to_endpoint
+from raftcluster.mail.postfix.use import RUN_LINES, Endpoint, to_endpoint
 
 _ASK: Final = "check_policy_service"
 _RECIPIENTS: Final = "smtpd_recipient_restrictions"
@@ -21,7 +21,6 @@ _ENDINGS: Final = ("permit", "reject", "defer", "permit_auth_destination")
 """No mail for this site gets past one of these."""
 _OWN_CLIENTS: Final = ("permit_mynetworks", "permit_sasl_authenticated")
 _NO_RELAYING: Final = ("reject_unauth_destination", "defer_unauth_destination")
-_RUN_LINES: Final = "Run the commands that `raftcluster postfix lines` prints."
 
 
 def add_lines(edits: Edits, configuration: Configuration, policy: str, restriction: str | None) -> None:
@@ -88,13 +87,13 @@ def _why_not_asked(configuration: Configuration, entrance: MasterService, policy
             problem = "With smtpd_delay_reject = no this list does not know the recipient, so nothing is greylisted."
         else:
             problem = "The policy server decides at RCPT, so in this list it greylists nothing."
-        return Finding("warning", "greylisting", configuration.setting(name, entrance), problem, _RUN_LINES)
+        return Finding("warning", "greylisting", configuration.setting(name, entrance), problem, RUN_LINES)
     problem = f"{entrance.key} does not ask the policy server at {policy}, so nothing is greylisted."
     items = restrictions(configuration, entrance, _RECIPIENTS)
     others = [_address(argument) for item, argument in pairwise(items) if item == _ASK]
     if others:
         problem += f" It asks {', '.join(others)}."
-    return Finding("warning", "greylisting", configuration.setting(_RECIPIENTS, entrance), problem, _RUN_LINES)
+    return Finding("warning", "greylisting", configuration.setting(_RECIPIENTS, entrance), problem, RUN_LINES)
 
 
 def _check_question(

@@ -95,6 +95,13 @@ def is_mapping(configuration: Configuration, service: MasterService) -> bool:
     return not is_proxy and not has_option(configuration, service, "no_address_mappings")
 
 
+def aliases_of_archive(configuration: Configuration) -> list[str]:
+    """Return the site's tables of virtual aliases, narrowed to the address in `always_bcc`."""
+    archive = configuration.value("always_bcc")
+    tables = split_list(configuration.value("virtual_alias_maps"))
+    return [f"pipemap:{{inline:{{{archive}={archive}}},{table}}}" for table in tables]
+
+
 def marking_milters(configuration: Configuration, service: MasterService) -> list[str]:
     """Return the milters of `service`, except those that are known not to mark spam."""
     if has_option(configuration, service, "no_milters"):

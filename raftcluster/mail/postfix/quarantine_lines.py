@@ -73,27 +73,13 @@ def add_lines(
     present = filter_rules.holds(configuration, node, release)
     holds: list[Hold] = []
     for entrance in entrances:
-        own = effective_holds(configuration, entrance, present, marked_by)
+        own = filter_rules.effective_holds(configuration, entrance, present, marked_by)
         marker = marked_by or paths.marker(configuration, entrance)
         holds += own or _add_rule(edits, configuration, entrance, marker, release, target)
     if release.is_loopback:
         _add_release_port(edits, configuration, release, holds)
     else:
         edits.note(f"Released mail goes to {release}, which is no loopback address: set that server up by hand.")
-
-
-def effective_holds(
-    configuration: Configuration, entrance: MasterService, holds: Sequence[Hold], marked_by: Marker | None
-) -> list[Hold]:
-    """Return the holds of the mail from `entrance`, without those whose rule acts before the mark is added."""
-    marker = marked_by or paths.marker(configuration, entrance)
-    is_certain = marked_by is not None or marker != "milter" or paths.has_spam_milter(configuration, entrance)
-
-    def is_too_early(hold: Hold) -> bool:
-        is_on_arrival = len(hold.passed) == 1 and hold.rule.parameter == "header_checks"
-        return is_on_arrival and hold.rule.is_about_the_mark and marker != "client" and is_certain
-
-    return [each for each in holds if each.passed[0] == entrance and not is_too_early(each)]
 
 
 def _add_transport(edits: Edits, configuration: Configuration, name: str) -> None:
@@ -206,9 +192,9 @@ def _add_mappings(
 ) -> None:
     """Have the port for released mail apply just those mappings that the mail has missed by being held."""
     options = ["no_header_body_checks", "no_unknown_recipient_checks"]
-    done = set(paths.MAPPINGS).intersection(*(applied_mappings(configuration, each) for each in holds))
+    done = set(paths.MAPPINGS).intersection(*(filter_rules.applied_mappings(configuration, each) for each in holds))
     is_mapped = all(any(paths.is_mapping(configuration, service) for service in each.passed) for each in holds)
-    is_due = any(missed_mappings(configuration, each) for each in holds)
+    is_due = any(filter_rules.missed_mappings(configuration, each) for each in holds)
     if is_mapped and not is_due and "always_bcc" not in done:
         edits.explain("Quarantine: addresses are mapped before mail is held, so a release must not map them again.")
         edits.override_list(port, "receive_override_options", ["no_address_mappings", *options])
@@ -217,25 +203,7 @@ def _add_mappings(
     edits.override_list(port, "receive_override_options", options)
     for name in sorted(done - {"always_bcc"}):
         is_for_archive = name == "virtual_alias_maps" and "always_bcc" in done
-        edits.override_list(cleanup, name, _aliases_of_archive(configuration) if is_for_archive else [])
-
-
-def applied_mappings(configuration: Configuration, hold: Hold) -> set[str]:
-    """Return the mappings that have been applied to a mail when it is held in this way."""
-    return set[str]().union(*(paths.mappings(configuration, each) for each in hold.passed))
-
-
-def missed_mappings(configuration: Configuration, hold: Hold) -> set[str]:
-    """Return the mappings that the mail would have got after the content filter, had it not been held."""
-    later = set[str]().union(*(paths.mappings(configuration, each) for each in hold.missed))
-    return later - applied_mappings(configuration, hold)
-
-
-def _aliases_of_archive(configuration: Configuration) -> list[str]:
-    """Return the site's tables of virtual aliases, narrowed to the address in `always_bcc`."""
-    archive = configuration.value("always_bcc")
-    tables = split_list(configuration.value("virtual_alias_maps"))
-    return [f"pipemap:{{inline:{{{archive}={archive}}},{table}}}" for table in tables]
+        edits.override_list(cleanup, name, paths.aliases_of_archive(configuration) if is_for_archive else [])
 
 
 def _override_all(

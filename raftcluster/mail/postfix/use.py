@@ -13,6 +13,8 @@ Marker = Literal["milter", "content-filter", "client"]
 """Who adds the header that marks a mail: a milter, a filter that hands mail back, or a gateway before this Postfix."""
 
 RELEASE: Final = "127.0.0.1:9780"
+RUN_LINES: Final = "Run the commands that `raftcluster postfix lines` prints."
+"""This is the remedy for most findings."""
 _NAMED_PORTS: Final = {"smtp": 25, "lmtp": 24, "submission": 587, "submissions": 465, "smtps": 465}
 
 
@@ -36,6 +38,8 @@ class PostfixUse:
     """The folder of the shared tables."""
     marked_by: Marker | None = None
     """Who marks mail for the quarantine. By default that is derived from the site's milters and content filter."""
+    has_no_quarantine: bool = False
+    """True if the node is known to run none, so that a rule which leads to it is a finding."""
 
     def __post_init__(self) -> None:
         policy = None if (self.policy or "").startswith("unix:") else self.policy
@@ -54,6 +58,7 @@ class PostfixUse:
             quarantine=quarantine.get("address"),
             release=quarantine.get("release", RELEASE),
             files=status.get("files", {}).get("folder"),
+            has_no_quarantine=not quarantine,
         )
 
 

@@ -1,0 +1,104 @@
+"""The check of Postfix as an extension of the node: what would lose or stall mail is the alarm `postfix`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from raftcluster.errors import Refusal
+from raftcluster.extension import Extension
+from raftcluster.internal.background import Background
+from raftcluster.mail.policy.extension import PolicyExtension
+from raftcluster.mail.postconf import read_configuration
+from raftcluster.mail.postfix.use import PostfixUse
+from raftcluster.mail.quarantine.extension import QuarantineExtension
+
+log = logging.getLogger("raftcluster.postfix")
+
+LOOK_SECONDS: Final = 2.0
+"""The node looks this often whether main.cf or master.cf has changed."""
+CHECK_SECONDS: Final = 60.0
+"""It checks this often in any case, since a rule may stand in a table."""
+
+
+class PostfixExtension(Extension):
+    """Watches the Postfix of a node that holds mail or answers policy requests.
+
+    The shared files have an alarm of their own, so their findings are left out here.
+    """
+
+    name = "postfix"
+
+    def __init__(self, policy: PolicyExtension, quarantine: QuarantineExtension) -> None:
+        self._policy = policy
+        self._quarantine = quarantine
+        self._watcher = Watcher(self._use)
+
+    def start(self) -> None:
+        self._watcher.start()
+
+    def close(self) -> None:
+        self._watcher.close()
+
+    def alarms(self) -> Mapping[str, str]:
+        trouble = self._watcher.trouble
+        return {"postfix": trouble} if trouble else {}
+
+    def _use(self) -> PostfixUse | None:
+        """Return what the node offers now. A `Service` starts its policy server only after the extensions."""
+        if self._policy.server is None and self._quarantine.held_mail is None:
+            return None
+        return PostfixUse.from_status({**self._policy.status(), **self._quarantine.status()})
+
+
+class Watcher(Background):
+    """Checks Postfix on a thread of its own, whenever the configuration has changed."""
+
+    def __init__(self, use: Callable[[], PostfixUse | None]) -> None:
+        super().__init__("postfix")
+        self._use = use
+        self._directory: Path | None = None
+        self.trouble = ""
+        """The text of the alarm; it is empty if there is none. Any thread may read it."""
+
+    def _run(self) -> None:
+        checked: object = None
+        due = 0.0
+        while not self._closed.wait(LOOK_SECONDS):
+            try:
+                use = self._use()
+                state = (use, self._stamps())
+                if use is not None and (state != checked or time.monotonic() >= due):
+                    checked = state
+                    due = time.monotonic() + CHECK_SECONDS
+                    self.trouble = self._check(use)
+            except Refusal as error:  # This says nothing about mail, so the last result stands.
+                log.debug("Postfix was not checked: %s", error)
+            except Exception:
+                log.exception("the check of Postfix has failed")
+
+    def _check(self, use: PostfixUse) -> str:
+        from raftcluster.mail.postfix.api import findings_in  # A node that Postfix cannot use needs none of the rules.
+
+        configuration = read_configuration()
+        if configuration is None:
+            return ""
+        self._directory = configuration.directory
+        errors = [each for each in findings_in(configuration, use) if each.level == "error"]
+        if not errors:
+            return ""
+        more = f" (and {len(errors) - 1} more)" if errors[1:] else ""
+        return f"{errors[0].setting}{more}: {errors[0].problem} `raftcluster postfix check` names the remedy."
+
+    def _stamps(self) -> list[int] | None:
+        """Return the times at which main.cf and master.cf were changed, or None if they are not known."""
+        if self._directory is None:
+            return None
+        try:
+            return [os.stat(self._directory / name).st_mtime_ns for name in ("main.cf", "master.cf")]
+        except OSError:
+            return None

@@ -1,0 +1,224 @@
+"""The settings that keep marked mail from the node, or released mail from its recipient."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal
+
+from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
+from raftcluster.mail.postfix import filter_rules, paths
+from raftcluster.mail.postfix.filter_rules import Hold, Rule
+from raftcluster.mail.postfix.restrictions import LISTS, restrictions
+from raftcluster.mail.postfix.use import RUN_LINES, Endpoint, Marker, to_endpoint
+
+USUAL_NODE: Final = Endpoint("127.0.0.1", 9779)
+"""The manual gives the quarantine this address."""
+FEW_RECIPIENTS: Final = 50
+"""Postfix's default for the recipients of one delivery. A lower limit splits ordinary mail."""
+
+_TLS_OPTIONAL: Final = ("none", "may", "dane")
+
+
+def check(
+    configuration: Configuration, node: Endpoint, release: Endpoint, marked_by: Marker | None
+) -> Iterator[Finding]:
+    """Yield what defeats the quarantine of a node that takes mail at `node` and hands it back at `release`."""
+    rules = filter_rules.all_rules(configuration, node)
+    holds = filter_rules.holds(configuration, node, release)
+    for rule in rules:
+        yield from _check_rule(configuration, rule, node)
+    yield from _check_mailbox_delivery(configuration)
+    for entrance in paths.entrances(configuration):
+        if not filter_rules.effective_holds(configuration, entrance, holds, marked_by):
+            yield _why_nothing_is_held(configuration, entrance, rules, release, marked_by)
+    port = paths.listener(configuration, release) if release.is_loopback else None
+    if port is not None and port.command == "smtpd":
+        yield from _check_refusals(configuration, port)
+        yield from _check_filters(configuration, port, node, holds)
+        yield from _check_mappings(configuration, port, holds, release)
+    elif release.is_loopback and rules:
+        problem = f"No SMTP server of Postfix listens at {release}, so held mail cannot be released."
+        yield _finding("error", f"{release}/inet", problem)
+
+
+def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
+    """Yield the rules that lead to the quarantine of a node that has none."""
+    for rule in filter_rules.all_rules(configuration, USUAL_NODE):
+        if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
+            problem = f"Marked mail goes to {USUAL_NODE}, but the node runs no quarantine, so it waits and then bounces."
+            remedy = f"Start the node with --quarantine {USUAL_NODE}, or take the FILTER rule out."
+            yield _finding("error", rule.setting, problem, remedy)
+
+
+def _check_mailbox_delivery(configuration: Configuration) -> Iterator[Finding]:
+    """Yield the harm of the line `lmtp_destination_recipient_limit = 1000`, which the manual of 0.2 printed."""
+    lmtp = configuration.services.get("lmtp/unix")
+    if lmtp is not None and _has_single_flags(lmtp) and _number(configuration, "lmtp_destination_recipient_limit") != 1:
+        problem = "The service lmtp has flags for one recipient at a time, so it defers all mail to several."
+        remedy = "Run `postconf -e lmtp_destination_recipient_limit=1`; the quarantine has a transport of its own."
+        if _is_named(configuration, "lmtp"):
+            yield _finding("error", "lmtp_destination_recipient_limit", problem, remedy)
+
+
+def _is_named(configuration: Configuration, transport: str) -> bool:
+    """Return True if mail may be delivered by this transport, for which it is enough that a table can name it."""
+    names = ("virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "default_transport")
+    is_default = any(configuration.value(name).partition(":")[0] == transport for name in names)
+    return is_default or bool(configuration.value("transport_maps") or configuration.value("mailbox_transport_maps"))
+
+
+def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Iterator[Finding]:
+    action = f"FILTER {rule.transport}:{rule.next_hop}"
+    right = f"FILTER {filter_rules.transport_name(configuration)}:inet:{node}"
+    remedy = f"Write `{right}` in {'the rule' if '{' in rule.table else rule.table}. {RUN_LINES}"
+    transport = configuration.services.get(f"{rule.transport}/unix")
+    if not node.accepts(to_endpoint(rule.next_hop)):
+        problem = f"`{action}` does not lead to the node at {node}, so marked mail waits and then bounces."
+        yield _finding("error", rule.setting, problem, remedy)
+    if transport is None:
+        problem = f"`{action}` names a transport that master.cf lacks, so marked mail waits and then bounces."
+        yield _finding("error", rule.setting, problem)
+    elif transport.command != "lmtp":
+        problem = f"`{action}` names a transport that does not speak LMTP, so the node cannot take marked mail."
+        yield _finding("error", rule.setting, problem, remedy)
+    else:
+        yield from _check_transport(configuration, transport)
+
+
+def _check_transport(configuration: Configuration, transport: MasterService) -> Iterator[Finding]:
+    def finding(level: Literal["error", "warning"], name: str, problem: str) -> Finding:
+        return _finding(level, configuration.setting(name, transport), problem)
+
+    if _demands_tls(configuration, "lmtp", transport):
+        problem = "Postfix demands TLS of the node, which speaks none, so marked mail waits and then bounces."
+        yield finding("error", "lmtp_tls_security_level", problem)
+    if configuration.value("lmtp_line_length_limit", transport) != "0":
+        problem = "Postfix breaks long lines on the way to the node, and with them links and signatures."
+        yield finding("warning", "lmtp_line_length_limit", problem)
+    if configuration.value("lmtp_generic_maps", transport):
+        yield finding("warning", "lmtp_generic_maps", "Postfix rewrites addresses on the way to the node.")
+    limit = f"{transport.name}_destination_recipient_limit"
+    recipients = _number(configuration, limit)
+    if _has_single_flags(transport) and recipients != 1:
+        problem = f"The service {transport.name} has flags for one recipient, so it defers marked mail to several."
+        yield _finding("error", transport.key, problem)
+    elif 0 < recipients < FEW_RECIPIENTS:
+        problem = f"A marked mail to more recipients than {recipients} is held as several messages."
+        yield _finding("warning", limit, problem)
+
+
+def _why_nothing_is_held(
+    configuration: Configuration,
+    entrance: MasterService,
+    rules: Sequence[Rule],
+    release: Endpoint,
+    marked_by: Marker | None,
+) -> Finding:
+    marker = marked_by or paths.marker(configuration, entrance)
+    outcome = f"so marked mail from {entrance.key} is delivered"
+    if not rules:
+        problem = f"No FILTER rule in a readable table leads to the node, {outcome}."
+        return _finding("warning", "milter_header_checks" if marker == "milter" else "header_checks", problem)
+    setting = rules[0].setting
+    for service in paths.returns(configuration, entrance, release) if marker == "content-filter" else ():
+        if paths.has_option(configuration, service, "no_header_body_checks"):
+            problem = f"The content filter hands mail back at a service with no_header_body_checks, {outcome}."
+            return _finding("warning", configuration.setting("receive_override_options", service), problem)
+    problem = f"The FILTER rule does not see the header that the {marker.replace('-', ' ')} adds, {outcome}."
+    return _finding("warning", setting, problem, f"{RUN_LINES} If something else marks mail, use --marked-by.")
+
+
+def _check_refusals(configuration: Configuration, port: MasterService) -> Iterator[Finding]:
+    """Yield the reasons for which the port refuses released mail, or changes it."""
+
+    def finding(level: Literal["error", "warning"], name: str, problem: str) -> Finding:
+        return _finding(level, configuration.setting(name, port), f"The port for released mail {problem}.")
+
+    if _demands_tls(configuration, "smtpd", port):
+        yield finding("error", "smtpd_tls_security_level", "demands TLS, so no mail can be released")
+    if configuration.value("smtpd_upstream_proxy_protocol", port):
+        yield finding("error", "smtpd_upstream_proxy_protocol", "waits for a proxy, so no mail can be released")
+    for name in LISTS:
+        items = restrictions(configuration, port, name)
+        if next((each for each in items if each != "permit_sasl_authenticated"), "") in ("reject", "defer"):
+            yield finding("error", name, "does not admit the node, so no mail can be released")
+    cleanup = paths.cleanup(configuration, port)
+    if cleanup is None:
+        yield finding("error", "cleanup_service_name", "names a service that master.cf lacks, so it takes no mail")
+    limits = [_number(configuration, "message_size_limit", each) for each in (port, cleanup)]
+    accepted = [_number(configuration, "message_size_limit", each) for each in paths.entrances(configuration)]
+    if any(limit and (size == 0 or limit <= size) for limit in limits for size in accepted):
+        problem = "or its cleanup service has no room for added headers, so the largest mails cannot be released"
+        yield finding("warning", "message_size_limit", problem)
+    if configuration.value("local_header_rewrite_clients", port):
+        problem = "completes addresses and adds headers, which breaks DKIM and gives forged senders your domain"
+        yield finding("warning", "local_header_rewrite_clients", problem)
+
+
+def _check_filters(
+    configuration: Configuration, port: MasterService, node: Endpoint, holds: Sequence[Hold]
+) -> Iterator[Finding]:
+    """Yield the filters and rules at the port that would hold a released mail again."""
+    problem = "Released mail passes the filter again, which marks it, so it is held again."
+    milters = set(paths.marking_milters(configuration, port))
+    for hold in holds:
+        is_by_milter = hold.rule.parameter == "milter_header_checks"
+        if is_by_milter and milters.intersection(paths.marking_milters(configuration, hold.passed[-1])):
+            yield _finding("error", configuration.setting("smtpd_milters", port), problem)
+        if len(hold.passed) > 1 and paths.content_filter(configuration, port):
+            name = "smtpd_proxy_filter" if configuration.value("smtpd_proxy_filter", port) else "content_filter"
+            yield _finding("error", configuration.setting(name, port), problem)
+    for rule in filter_rules.acting_rules(configuration, port, node):
+        if rule.parameter in filter_rules.CONTENT_CHECKS and not rule.is_about_the_mark:
+            yield _finding("error", rule.setting, "The FILTER rule also acts on released mail, so it is held again.")
+
+
+def _check_mappings(
+    configuration: Configuration, port: MasterService, holds: Sequence[Hold], release: Endpoint
+) -> Iterator[Finding]:
+    """Yield the mappings that a released mail misses, or gets twice."""
+    setting = configuration.setting("receive_override_options", port)
+    services = (port, *paths.returns(configuration, port, release))
+    on_release = set[str]().union(*(paths.mappings(configuration, each) for each in services))
+    for hold in holds:
+        applied = filter_rules.applied_mappings(configuration, hold)
+        missed = filter_rules.missed_mappings(configuration, hold) - on_release
+        if "virtual_alias_maps" in missed:
+            problem = "Mail is held before aliases are expanded and released without, so mail to an alias bounces."
+            yield _finding("error", setting, problem)
+        elif missed:
+            problem = f"Mail is held before {', '.join(sorted(missed))} can act, and is released without."
+            yield _finding("warning", setting, problem)
+        if "always_bcc" in applied - on_release:
+            problem = "The archive is one more held recipient, so it lacks the mail that is released to a user."
+            yield _finding("warning", "always_bcc", problem)
+        twice = (applied & on_release) - {"always_bcc"}
+        aliases = split_list(configuration.value("virtual_alias_maps", paths.cleanup(configuration, port)))
+        if aliases == paths.aliases_of_archive(configuration):
+            twice.discard("virtual_alias_maps")
+        if twice:
+            problem = f"A release applies {', '.join(sorted(twice))} again, so a forwarded copy may be sent twice."
+            yield _finding("warning", setting, problem)
+
+
+def _demands_tls(configuration: Configuration, daemon: str, service: MasterService) -> bool:
+    if configuration.value(f"{daemon}_tls_wrappermode", service) == "yes":
+        return True
+    if level := configuration.value(f"{daemon}_tls_security_level", service):
+        return level not in _TLS_OPTIONAL
+    return configuration.value(f"{daemon}_enforce_tls", service) == "yes"
+
+
+def _has_single_flags(transport: MasterService) -> bool:
+    """Return True if the service adds Delivered-To or X-Original-To, which it can do for one recipient only."""
+    return re.search(r"\bflags=\w*[DO]", transport.arguments) is not None
+
+
+def _number(configuration: Configuration, name: str, service: MasterService | None = None) -> int:
+    value = configuration.value(name, service)
+    return int(value) if value.isascii() and value.isdigit() else 0
+
+
+def _finding(level: Literal["error", "warning"], setting: str, problem: str, remedy: str = RUN_LINES) -> Finding:
+    return Finding(level, "quarantine", setting, problem, remedy)
