@@ -37,4 +37,15 @@ class MailExtensions:
         self.postfix = PostfixExtension(self.policy, self.quarantine)
 
     def __iter__(self) -> Iterator[Extension]:
-        return iter((self.maillog, self.greylist, self.policy, self.report, self.quarantine, self.files, self.desk, self.postfix))
+        return iter(
+            (
+                self.maillog,
+                self.greylist,
+                self.policy,
+                self.report,
+                self.quarantine,
+                self.files,
+                self.desk,
+                self.postfix,
+            )
+        )

@@ -169,14 +169,14 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
     is_misread = use.type in (*PATTERNS, "texthash") and ending != "txt"
     if is_misread and (use.type, ending) not in ((ending, ending), ("pcre", "regexp"), ("texthash", "table")):
         return finding("warning", f"reads {use.name} as {use.type}, so its lines may not match as meant", retype)
-    if not _is_noticed(use, uses, configuration):
+    if not is_noticed(use, uses, configuration):
         changed = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{folder / CHANGED}"
         remedy = f"Add {changed} to that list in the same way, and reload Postfix this once."
         return finding("warning", f"lacks the table `{CHANGED}`, so {use.name} acts only after a reload", remedy)
     return None
 
 
-def _is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
+def is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
     """Tell whether each process that reads the file also has the table `CHANGED` open."""
     indexes = [each for each in uses if each.name == CHANGED and not each.is_read_once]
     signals = {each.setting for each in indexes if each.is_proxied == use.is_proxied}

@@ -60,6 +60,11 @@ class Edits:
             self._changed[setting] = value
             self._add("-P", f"{setting}={value}")
 
+    def inherit(self, service: MasterService, name: str) -> None:
+        """Have a service take a parameter from main.cf again."""
+        if name in service.overrides:
+            self._add("-PX", f"{service.key}/{name}")
+
     def override_list(self, service: MasterService, name: str, items: Sequence[str]) -> None:
         """Set a list for one service. `postconf -P` takes no spaces, so a list with any goes through main.cf."""
         value = ",".join(items)

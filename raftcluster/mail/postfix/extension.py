@@ -19,6 +19,8 @@ from raftcluster.mail.quarantine.extension import QuarantineExtension
 
 log = logging.getLogger("raftcluster.postfix")
 
+USUAL_DIRECTORY: Final = "/etc/postfix"
+"""The node watches this directory until `postconf` has named another."""
 LOOK_SECONDS: Final = 2.0
 """The node looks this often whether main.cf or master.cf has changed."""
 CHECK_SECONDS: Final = 60.0
@@ -61,7 +63,7 @@ class Watcher(Background):
     def __init__(self, use: Callable[[], PostfixUse | None]) -> None:
         super().__init__("postfix")
         self._use = use
-        self._directory: Path | None = None
+        self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
         """The text of the alarm; it is empty if there is none. Any thread may read it."""
 
@@ -95,9 +97,7 @@ class Watcher(Background):
         return f"{errors[0].setting}{more}: {errors[0].problem} `raftcluster postfix check` names the remedy."
 
     def _stamps(self) -> list[int] | None:
-        """Return the times at which main.cf and master.cf were changed, or None if they are not known."""
-        if self._directory is None:
-            return None
+        """Return the times at which main.cf and master.cf were changed, or None if one is missing."""
         try:
             return [os.stat(self._directory / name).st_mtime_ns for name in ("main.cf", "master.cf")]
         except OSError:

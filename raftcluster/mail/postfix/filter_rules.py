@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftcluster.mail.postconf import Configuration, MasterService, split_list
+from raftcluster.mail.postconf import Configuration, MasterService
 from raftcluster.mail.postfix import paths
-from raftcluster.mail.postfix.restrictions import LISTS, classes
+from raftcluster.mail.postfix.restrictions import LISTS, classes, restrictions
 from raftcluster.mail.postfix.table_text import is_table, read_entries
 from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
 
@@ -90,9 +90,13 @@ def holds(configuration: Configuration, node: Endpoint, release: Endpoint) -> li
     found: list[Hold] = []
     for entrance in paths.entrances(configuration):
         returns = tuple(paths.returns(configuration, entrance, release))
-        found += [Hold(rule, (entrance,), returns) for rule in acting_rules(configuration, entrance, node)]
+        first = acting_rules(configuration, entrance, node)
+        found += [Hold(rule, (entrance,), returns) for rule in first]
         for service in returns:
-            found += [Hold(rule, (entrance, service), ()) for rule in acting_rules(configuration, service, node)]
+            for rule in acting_rules(configuration, service, node):
+                # A rule that has acted on arrival finds nothing new, unless it looks for the content filter's mark.
+                if rule not in first or (rule.parameter == "header_checks" and rule.is_about_the_mark):
+                    found.append(Hold(rule, (entrance, service), ()))
     return found
 
 
@@ -122,7 +126,7 @@ def missed_mappings(configuration: Configuration, hold: Hold) -> set[str]:
 
 
 def _rules_in(configuration: Configuration, service: MasterService | None, name: str, node: Endpoint) -> Iterator[Rule]:
-    for table in filter(is_table, split_list(configuration.value(name, service))):
+    for table in filter(is_table, restrictions(configuration, service, name)):
         for entry in read_entries(table) or ():
             action = _FILTER.search(entry)
             if action is None:

@@ -33,7 +33,8 @@ def entrances(configuration: Configuration) -> list[MasterService]:
     """
     servers = [each for each in configuration.services.values() if each.command == "smtpd"]
     public = [each for each in servers if each.type == "inet" and not to_endpoint(each.name).is_loopback]
-    usual = [each for each in servers if each.type == "pass"]
+    has_postscreen = any(each.command == "postscreen" for each in configuration.services.values())
+    usual = [each for each in servers if each.type == "pass" and has_postscreen]
     usual += [each for each in public if to_endpoint(each.name).port == 25]
     return (
         usual
@@ -122,6 +123,18 @@ def marker(configuration: Configuration, entrance: MasterService) -> Marker:
     if content_filter(configuration, entrance):
         return "content-filter"
     return "milter" if marking_milters(configuration, entrance) else "client"
+
+
+def has_flags_for_one(transport: MasterService) -> bool:
+    """Return True if the service adds Delivered-To or X-Original-To, which it can do for one recipient only."""
+    return re.search(r"\bflags=\w*[DO]", transport.arguments) is not None
+
+
+def defers_mail_to_several(configuration: Configuration) -> bool:
+    """Return True if the stock service `lmtp` has such flags, and also the limit that the manual of 0.2 printed."""
+    lmtp = configuration.services.get("lmtp/unix")
+    has_flags = lmtp is not None and has_flags_for_one(lmtp)
+    return has_flags and configuration.value("lmtp_destination_recipient_limit") == "1000"
 
 
 def _is_for_submission(service: MasterService) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
@@ -25,12 +24,17 @@ def check(
 ) -> Iterator[Finding]:
     """Yield what defeats the quarantine of a node that takes mail at `node` and hands it back at `release`."""
     rules = filter_rules.all_rules(configuration, node)
-    holds = filter_rules.holds(configuration, node, release)
+    present = filter_rules.holds(configuration, node, release)
     for rule in rules:
         yield from _check_rule(configuration, rule, node)
-    yield from _check_mailbox_delivery(configuration)
+    if paths.defers_mail_to_several(configuration):
+        problem = "The service lmtp has flags for one recipient at a time, so it defers all mail to several."
+        yield _finding("error", "lmtp_destination_recipient_limit", problem)
+    holds: list[Hold] = []
     for entrance in paths.entrances(configuration):
-        if not filter_rules.effective_holds(configuration, entrance, holds, marked_by):
+        own = filter_rules.effective_holds(configuration, entrance, present, marked_by)
+        holds += own
+        if not own:
             yield _why_nothing_is_held(configuration, entrance, rules, release, marked_by)
     port = paths.listener(configuration, release) if release.is_loopback else None
     if port is not None and port.command == "smtpd":
@@ -46,26 +50,9 @@ def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
     """Yield the rules that lead to the quarantine of a node that has none."""
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
-            problem = f"Marked mail goes to {USUAL_NODE}, but the node runs no quarantine, so it waits and then bounces."
+            problem = f"Marked mail goes to {USUAL_NODE}, where the node runs no quarantine, so it waits and bounces."
             remedy = f"Start the node with --quarantine {USUAL_NODE}, or take the FILTER rule out."
             yield _finding("error", rule.setting, problem, remedy)
-
-
-def _check_mailbox_delivery(configuration: Configuration) -> Iterator[Finding]:
-    """Yield the harm of the line `lmtp_destination_recipient_limit = 1000`, which the manual of 0.2 printed."""
-    lmtp = configuration.services.get("lmtp/unix")
-    if lmtp is not None and _has_single_flags(lmtp) and _number(configuration, "lmtp_destination_recipient_limit") != 1:
-        problem = "The service lmtp has flags for one recipient at a time, so it defers all mail to several."
-        remedy = "Run `postconf -e lmtp_destination_recipient_limit=1`; the quarantine has a transport of its own."
-        if _is_named(configuration, "lmtp"):
-            yield _finding("error", "lmtp_destination_recipient_limit", problem, remedy)
-
-
-def _is_named(configuration: Configuration, transport: str) -> bool:
-    """Return True if mail may be delivered by this transport, for which it is enough that a table can name it."""
-    names = ("virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "default_transport")
-    is_default = any(configuration.value(name).partition(":")[0] == transport for name in names)
-    return is_default or bool(configuration.value("transport_maps") or configuration.value("mailbox_transport_maps"))
 
 
 def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Iterator[Finding]:
@@ -100,7 +87,7 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
         yield finding("warning", "lmtp_generic_maps", "Postfix rewrites addresses on the way to the node.")
     limit = f"{transport.name}_destination_recipient_limit"
     recipients = _number(configuration, limit)
-    if _has_single_flags(transport) and recipients != 1:
+    if paths.has_flags_for_one(transport) and recipients != 1:
         problem = f"The service {transport.name} has flags for one recipient, so it defers marked mail to several."
         yield _finding("error", transport.key, problem)
     elif 0 < recipients < FEW_RECIPIENTS:
@@ -146,6 +133,7 @@ def _check_refusals(configuration: Configuration, port: MasterService) -> Iterat
     cleanup = paths.cleanup(configuration, port)
     if cleanup is None:
         yield finding("error", "cleanup_service_name", "names a service that master.cf lacks, so it takes no mail")
+        return
     limits = [_number(configuration, "message_size_limit", each) for each in (port, cleanup)]
     accepted = [_number(configuration, "message_size_limit", each) for each in paths.entrances(configuration)]
     if any(limit and (size == 0 or limit <= size) for limit in limits for size in accepted):
@@ -208,11 +196,6 @@ def _demands_tls(configuration: Configuration, daemon: str, service: MasterServi
     if level := configuration.value(f"{daemon}_tls_security_level", service):
         return level not in _TLS_OPTIONAL
     return configuration.value(f"{daemon}_enforce_tls", service) == "yes"
-
-
-def _has_single_flags(transport: MasterService) -> bool:
-    """Return True if the service adds Delivered-To or X-Original-To, which it can do for one recipient only."""
-    return re.search(r"\bflags=\w*[DO]", transport.arguments) is not None
 
 
 def _number(configuration: Configuration, name: str, service: MasterService | None = None) -> int:

@@ -87,6 +87,8 @@ def _add_transport(edits: Edits, configuration: Configuration, name: str) -> Non
     transport = edits.service(f"{name} unix - - n - - lmtp")
     _override_all(edits, configuration, transport, _TRANSPORT, _TRANSPORT_IF_SET)
     edits.set(f"{name}_destination_recipient_limit", str(RECIPIENTS))
+    if paths.defers_mail_to_several(configuration):
+        edits.set("lmtp_destination_recipient_limit", "1")
 
 
 def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, target: str) -> None:
@@ -201,9 +203,13 @@ def _add_mappings(
         return
     edits.explain("Quarantine: a release applies the mappings that held mail has missed, and copies to the archive.")
     edits.override_list(port, "receive_override_options", options)
-    for name in sorted(done - {"always_bcc"}):
-        is_for_archive = name == "virtual_alias_maps" and "always_bcc" in done
-        edits.override_list(cleanup, name, paths.aliases_of_archive(configuration) if is_for_archive else [])
+    for name in paths.MAPPINGS:
+        if name not in done or name == "always_bcc":
+            edits.inherit(cleanup, name)
+        elif name == "virtual_alias_maps" and "always_bcc" in done:
+            edits.override_list(cleanup, name, paths.aliases_of_archive(configuration))
+        else:
+            edits.override(cleanup, name, "")
 
 
 def _override_all(

@@ -20,7 +20,7 @@ def classes(configuration: Configuration) -> list[str]:
 
 
 def flatten(
-    configuration: Configuration, service: MasterService, items: Sequence[str], within: Sequence[str] = ()
+    configuration: Configuration, service: MasterService | None, items: Sequence[str], within: Sequence[str] = ()
 ) -> list[str]:
     """Return `items` with the content of each class and of each `$name` in the place of that name."""
     flat: list[str] = []
@@ -33,6 +33,6 @@ def flatten(
     return flat
 
 
-def restrictions(configuration: Configuration, service: MasterService, name: str) -> list[str]:
+def restrictions(configuration: Configuration, service: MasterService | None, name: str) -> list[str]:
     """Return the items of the service's list or class `name`, flattened."""
     return flatten(configuration, service, split_list(configuration.value(name, service)), (name,))

@@ -1,47 +1,44 @@
-"""The lines that make Postfix notice a change of a shared pattern file."""
+"""The lines that make Postfix notice a change of a shared file that it reads without an index."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
-from raftcluster.mail.files.content import PATTERNS
-from raftcluster.mail.files.usage import CHANGED
-from raftcluster.mail.postconf import Configuration, MasterService, split_list
+from raftcluster.mail.files.content import is_name
+from raftcluster.mail.files.usage import CHANGED, find_uses, is_noticed
+from raftcluster.mail.postconf import Configuration
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.restrictions import classes
 
+_LISTS_OF_TABLES: Final = ("_maps", "_checks", "_domains", "mydestination", "mynetworks", "postscreen_access_list")
+"""A parameter whose name ends like this takes a table as it is. A restriction needs a word before it."""
+
 
 def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
-    """Add the table `CHANGED` to each list that names a pattern file in `folder`.
+    """Add the table `CHANGED` to each list that names such a file in `folder`, and would miss its changes.
 
     Which file serves which purpose is the administrator's choice, so no line names a file for the first time.
     """
     changed = Path(folder, CHANGED)
-    if not changed.exists():  # The node writes it with the first pattern file, and a missing table defers mail.
+    if not changed.exists():  # The node has not written it yet, and a missing table defers mail.
         return
-    edits.explain("Tables: have Postfix notice a change of a pattern file without a reload.")
-    table = f"${{default_database_type}}:{changed}"
-    for setting, value in configuration.settings():
-        key, _, name = setting.rpartition("/")
-        service = configuration.services.get(key)
-        if not _lacks_changed(value, changed) or _only_repeats_others(edits, name, service):
+    edits.explain("Tables: have Postfix notice a change of a shared file without a reload.")
+    uses = find_uses(configuration, changed.parent)
+    for use in uses:
+        if not (is_name(use.name) and use.is_read_once) or use.runs_commands or is_noticed(use, uses, configuration):
             continue
-        if name.endswith("_restrictions") or name in classes(configuration):
-            edits.set_list(name, ["check_client_access", table, *edits.items(name, service)], service)
-        elif name == "postscreen_access_list" or name.endswith(("_maps", "_checks")):
-            edits.set_list(name, [*edits.items(name, service), table], service)
+        service = configuration.services.get(use.setting.rpartition("/")[0])
+        items = edits.items(use.parameter, service)
+        table = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{changed}"
+        if table in items or all(_names_another_list(each) for each in items):
+            continue
+        if use.parameter.endswith("_restrictions") or use.parameter in classes(configuration):
+            edits.set_list(use.parameter, ["check_client_access", table, *items], service)
+        elif use.parameter.endswith(_LISTS_OF_TABLES):
+            edits.set_list(use.parameter, [*items, table], service)
 
 
-def _lacks_changed(value: str, changed: Path) -> bool:
-    tables = [each.removeprefix("proxy:").partition(":") for each in split_list(value)]
-    shared = [
-        (kind, Path(path).name) for kind, _, path in tables if Path(path).parent.resolve() == changed.parent.resolve()
-    ]
-    return any(kind in PATTERNS for kind, _ in shared) and all(name != CHANGED for _, name in shared)
-
-
-def _only_repeats_others(edits: Edits, name: str, service: MasterService | None) -> bool:
-    """Return True if the list has its tables from other lists, which get the line themselves."""
-    suffixes = ("_maps", "_checks", "_restrictions")
-    inherited = [each.startswith("$") and each.rstrip("})").endswith(suffixes) for each in edits.items(name, service)]
-    return name in ("proxy_read_maps", "proxy_write_maps") or all(inherited)
+def _names_another_list(item: str) -> bool:
+    """Return True for an item such as `$header_checks`, whose list gets the table itself."""
+    return item.startswith("$") and item.rstrip("})").endswith((*_LISTS_OF_TABLES, "_restrictions"))

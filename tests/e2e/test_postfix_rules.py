@@ -1,0 +1,294 @@
+"""`raftcluster postfix` on the configurations of many sites, with the real `postconf` and no running Postfix."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from raftcluster.mail import postconf
+from tests.e2e.quarantine_lines import MAIN_LINES, MASTER_LINES
+from tests.support.commands import run
+
+POLICY = ("--policy", "127.0.0.1:10023")
+QUARANTINE = ("--quarantine", "127.0.0.1:9779")
+ASK = "check_policy_service { inet:127.0.0.1:10023, timeout=5s, default_action=DUNNO }"
+OWN_CLIENTS = "permit_mynetworks, permit_sasl_authenticated"
+RECIPIENTS = "smtpd_recipient_restrictions"
+PORT = "127.0.0.1:9780/inet"
+SERVICES = """\
+smtp       inet n - y - - smtpd
+submission inet n - y - - smtpd -o smtpd_tls_security_level=encrypt
+pickup     unix n - y 60 1 pickup
+cleanup    unix n - y - 0 cleanup
+lmtp       unix - - y - - lmtp
+"""
+POSTSCREEN = "smtp inet n - n - 1 postscreen\nsmtpd pass - - n - - smtpd"
+RSPAMD = "smtpd_milters = inet:localhost:11332\n"
+ALIASES = "virtual_alias_maps = inline:{ a@example.org=b@example.org }\n"
+AMAVIS = "content_filter = smtp:[127.0.0.1]:10024\nreceive_override_options = no_address_mappings\n"
+RETURN_PORT = (
+    "127.0.0.1:10025 inet n - n - - smtpd -o content_filter= -o receive_override_options=no_header_body_checks\n"
+)
+
+
+class Site:
+    """A directory with main.cf and master.cf, for which no node runs."""
+
+    def __init__(self, folder: Path, main: str, master: str = "") -> None:
+        self.folder = folder
+        (folder / "main.cf").write_text(f"compatibility_level = 3.6\nmyhostname = mx.example.org\n{main}\n")
+        (folder / "master.cf").write_text(f"{_without_repeated(SERVICES, master)}{master}\n")
+        self._age()
+
+    def command(self, verb: str, *options: str) -> subprocess.CompletedProcess[str]:
+        return run(self.folder / "no-node", "postfix", verb, "-c", str(self.folder), *options)
+
+    def findings(self, *options: str) -> list[tuple[str, str]]:
+        done = self.command("check", "--json", *options)
+        found = [(each["level"], each["setting"]) for each in json.loads(done.stdout)["findings"]]
+        assert done.returncode == (16 if found else 0)
+        return found
+
+    def run(self, script: str) -> None:
+        """Run commands, and make the files old after each, as `_age` does."""
+        ageing = 'postconf() { command postconf "$@" && touch -d 2001-01-01 main.cf master.cf; }\n'
+        subprocess.run(["sh", "-e"], input=ageing + script, cwd=self.folder, text=True, check=True, capture_output=True)
+
+    def set_up(self, *options: str) -> None:
+        """Run the printed lines, after which nothing may be left to print."""
+        lines = self.command("lines", *options)
+        assert lines.returncode == 0, lines.stderr
+        self.run(lines.stdout)
+        assert self.command("lines", *options).stdout == ""
+
+    def value(self, setting: str) -> str:
+        return postconf.postconf("-xhP" if "/" in setting else "-xh", setting, directory=self.folder).strip()
+
+    def _age(self) -> None:
+        """Postfix's programs pause while a file has only just been changed."""
+        for name in ("main.cf", "master.cf"):
+            os.utime(self.folder / name, (1e9, 1e9))
+
+
+def _without_repeated(services: str, own: str) -> str:
+    names = [each.split()[:2] for each in own.splitlines()]
+    return "".join(each for each in services.splitlines(keepends=True) if each.split()[:2] not in names)
+
+
+SITES = {
+    "no filter": ("header_checks = regexp:{ {/^Subject: x{3}/ REJECT} }", ""),
+    "rspamd behind postscreen": (
+        f"smtpd_milters = inet:rspamd:9900\n{ALIASES}lmtp_destination_recipient_limit = 1",
+        f"{POSTSCREEN}\nlmtp unix - - n - - lmtp flags=O",
+    ),
+    "rspamd and a content filter": (RSPAMD + AMAVIS + ALIASES, RETURN_PORT),
+    "amavis and opendkim": (f"{AMAVIS}{ALIASES}smtpd_milters = inet:localhost:8891", RETURN_PORT),
+    "amavis after the mappings, with a port for lists": (
+        f"content_filter = smtp:[127.0.0.1]:10024\n{ALIASES}",
+        RETURN_PORT.replace("checks", "checks,no_address_mappings") + RETURN_PORT.replace("10025", "10028"),
+    ),
+    "amavis before the queue": (
+        ALIASES,
+        f"{POSTSCREEN} -o smtpd_proxy_filter=[127.0.0.1]:10024\n{RETURN_PORT}",
+    ),
+    "spamc in a pipe": (
+        ALIASES,
+        """smtp inet n - y - - smtpd -o content_filter=scan
+scan unix - n n - - pipe user=nobody argv=/usr/bin/spamc -e /usr/sbin/sendmail -f ${sender} ${recipient}""",
+    ),
+    "strict": (
+        f"""{RSPAMD}smtpd_tls_security_level = encrypt
+lmtp_tls_security_level = verify
+smtpd_upstream_proxy_protocol = haproxy
+lmtp_generic_maps = static:a@example.org""",
+        "",
+    ),
+    "SRS and an archive": (
+        f"{RSPAMD}{ALIASES}sender_canonical_maps = tcp:localhost:10001\nalways_bcc = archive@example.org",
+        "",
+    ),
+    "a service named quarantine": (RSPAMD, "quarantine unix - n n - - pipe user=nobody argv=/bin/cat"),
+    "Postfix 3.5": (f"{RSPAMD}mail_version = 3.5.25", ""),
+}
+
+
+@pytest.mark.parametrize("name", SITES)
+def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: str, tmp_path: Path) -> None:
+    site = Site(tmp_path, *SITES[name])
+    assert [level for level, _ in site.findings(*POLICY, *QUARANTINE)] == ["warning", "warning"]
+    lines = site.command("lines", *POLICY, *QUARANTINE).stdout
+    site.set_up(*POLICY, *QUARANTINE)
+    assert site.findings(*POLICY, *QUARANTINE) == []
+    once = dict(postconf.Configuration(tmp_path).settings())
+    site.run(lines)
+    again = dict(postconf.Configuration(tmp_path).settings())
+    assert {name for name in once | again if once.get(name) != again.get(name)} <= {"process_id"}
+
+
+@pytest.mark.parametrize(
+    ("main", "expected"),
+    [
+        ("", f"{OWN_CLIENTS}, reject_unauth_destination, {ASK}"),
+        ("smtpd_relay_restrictions = permit_tls_clientcerts, reject_unauth_destination", f"{OWN_CLIENTS}, {ASK}"),
+        (
+            f"{RECIPIENTS} = {OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example permit {ASK}",
+            f"{OWN_CLIENTS}, reject_unauth_destination, reject_rbl_client bl.example, {ASK}, permit",
+        ),
+        (
+            f"usual = {OWN_CLIENTS}, reject_unauth_destination, permit\n{RECIPIENTS} = $usual",
+            f"{OWN_CLIENTS}, reject_unauth_destination, {ASK}, permit",
+        ),
+        (
+            f"{RECIPIENTS} = permit_mynetworks, check_recipient_access static:OK, reject",
+            f"permit_mynetworks, {ASK}, check_recipient_access static:OK, reject",
+        ),
+        (
+            f"{RECIPIENTS} = permit_mynetworks, permit_auth_destination, reject",
+            f"permit_mynetworks, {ASK}, permit_auth_destination, reject",
+        ),
+    ],
+)
+def test_the_question_joins_the_restrictions_of_the_site(main: str, expected: str, tmp_path: Path) -> None:
+    site = Site(tmp_path, main)
+    site.set_up(*POLICY)
+    assert site.value(RECIPIENTS) == expected
+
+
+def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path: Path) -> None:
+    site = Site(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
+    assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
+    site.set_up(*POLICY)
+    assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination, {OWN_CLIENTS}, {ASK}"
+    assert site.value(RECIPIENTS) == ""
+
+
+@pytest.mark.parametrize(
+    ("main", "expected"),
+    [
+        (f"{RECIPIENTS} = {ASK.replace('127.0.0.1', 'localhost')}", []),
+        (f"smtpd_client_restrictions = {ASK}", []),
+        (f"smtpd_restriction_classes = slow\nslow = {ASK}\n{RECIPIENTS} = check_client_access static:slow", []),
+        (f"smtpd_restriction_classes = slow\nslow = {ASK}", [RECIPIENTS]),
+        (f"{RECIPIENTS} = {ASK.replace('10023', '10024')}", [RECIPIENTS]),
+        (f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10023", [RECIPIENTS]),
+        (f"smtpd_data_restrictions = {ASK}", ["smtpd_data_restrictions"]),
+        (f"smtpd_delay_reject = no\nsmtpd_client_restrictions = {ASK}", ["smtpd_client_restrictions"]),
+    ],
+)
+def test_warnings_about_greylisting(main: str, expected: list[str], tmp_path: Path) -> None:
+    assert Site(tmp_path, main).findings(*POLICY) == [("warning", each) for each in expected]
+
+
+def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
+    site = Site(tmp_path, f"queue_directory = /queue\n{RECIPIENTS} = check_policy_service unix:/run/policy")
+    assert site.findings("--policy", "unix:/run/policy") == [("error", RECIPIENTS)]
+    assert "{ unix:private/policy, " in site.command("lines", "--policy", "unix:/queue/private/policy").stdout
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("-e 'milter_header_checks = static:{FILTER quarantine:inet:127.0.0.1:9797}'", "milter_header_checks"),
+        ("-e 'milter_header_checks = static:{FILTER typo:inet:127.0.0.1:9779}'", "milter_header_checks"),
+        ("-F quarantine/unix/command=smtp", "milter_header_checks"),
+        ("-P quarantine/unix/lmtp_tls_security_level=encrypt", "quarantine/unix/lmtp_tls_security_level"),
+        (f"-MX {PORT}", PORT),
+        (f"-PX {PORT}/smtpd_milters", "smtpd_milters"),
+        (f"-P {PORT}/smtpd_tls_security_level=encrypt", f"{PORT}/smtpd_tls_security_level"),
+        (f"-P {PORT}/{RECIPIENTS}=permit_sasl_authenticated,reject", f"{PORT}/{RECIPIENTS}"),
+        ("-MX release-cleanup/unix", f"{PORT}/cleanup_service_name"),
+        ("-e receive_override_options=no_address_mappings content_filter=smtp:[127.0.0.1]:10024", None),
+    ],
+)
+def test_a_change_of_the_manuals_lines_that_loses_or_stalls_mail_is_an_error_which_the_lines_mend(
+    change: str, expected: str | None, tmp_path: Path
+) -> None:
+    site = Site(tmp_path, RSPAMD + ALIASES + MAIN_LINES, RETURN_PORT + MASTER_LINES)
+    assert site.findings(*QUARANTINE) == []
+    site.run(f"postconf -c {tmp_path} {change}")
+    assert site.findings(*QUARANTINE) == [("error", expected or f"{PORT}/receive_override_options")]
+    site.set_up(*QUARANTINE)
+    assert site.findings(*QUARANTINE) == []
+
+
+def test_the_lines_that_the_manual_of_0_2_printed_are_found_and_replaced(tmp_path: Path) -> None:
+    main = f"""{RSPAMD}virtual_transport = lmtp:inet:127.0.0.1:24
+milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
+lmtp_destination_recipient_limit = 1000"""
+    master = """lmtp unix - - y - - lmtp flags=O
+127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o content_filter=
+  -o receive_override_options=no_address_mappings,no_header_body_checks,no_unknown_recipient_checks"""
+    site = Site(tmp_path, main, master)
+    assert site.findings(*QUARANTINE) == [
+        ("error", "lmtp/unix"),
+        ("error", "lmtp_destination_recipient_limit"),
+        ("warning", "lmtp_line_length_limit"),
+        ("warning", "message_size_limit"),
+        ("warning", "local_header_rewrite_clients"),
+    ]
+    site.set_up(*QUARANTINE)
+    assert site.findings(*QUARANTINE) == []
+    assert site.value("milter_header_checks") == "regexp:{ {/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:9779} }"
+
+
+def test_a_rule_in_a_file_is_left_to_the_administrator(tmp_path: Path) -> None:
+    rules = "# FILTER lmtp:inet:127.0.0.1:1\n/^X-Spam: Yes/\n  FILTER lmtp:[127.0.0.1]:9779\n"
+    (tmp_path / "rules").write_text(rules)
+    site = Site(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
+    lines = site.command("lines", *QUARANTINE).stdout
+    assert f"# For you to do: in regexp:{tmp_path}/rules, replace `FILTER lmtp:[127.0.0.1]:9779` with" in lines
+    assert "milter_header_checks" not in lines
+
+
+def test_a_rule_that_acts_before_the_mark_is_added_is_found(tmp_path: Path) -> None:
+    site = Site(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
+    assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
+    assert site.findings(*QUARANTINE, "--marked-by", "client") == []
+
+
+def test_a_shared_pattern_file_gets_the_table_changed_beside_it(tmp_path: Path) -> None:
+    shared = tmp_path / "shared"
+    shared.mkdir()
+    for name in ("changed", "changed.db", "clients.cidr", "headers.regexp"):
+        (shared / name).touch()
+    main = f"""shared = {shared}
+header_checks = regexp:$shared/headers.regexp
+smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permit"""
+    site = Site(tmp_path, main)
+    files = ("--files", str(shared))
+    assert site.findings(*files) == [("warning", "header_checks"), ("warning", "smtpd_client_restrictions")]
+    site.set_up(*files)
+    assert site.findings(*files) == []
+    assert "\nheader_checks = regexp:$shared/headers.regexp, " in (tmp_path / "main.cf").read_text()
+
+
+@pytest.mark.parametrize(
+    ("main", "options", "exit_code", "words"),
+    [
+        ("", (), 7, "name the features with --policy"),
+        ("", ("--quarantine", "9779"), 4, "'9779' is not HOST:PORT"),
+        ("", (*QUARANTINE, "--release", "127.0.0.1:25"), 4, "give the node a free port"),
+        (AMAVIS, QUARANTINE, 4, "no service at which a content filter of smtp/inet hands mail back"),
+        ("mail_version = 2.10.1", POLICY, 4, "Postfix 2.10.1 is too old"),
+        ("no equals sign", POLICY, 4, "line 3"),
+    ],
+)
+def test_no_line_is_printed_if_they_cannot_all_be_right(
+    main: str, options: tuple[str, ...], exit_code: int, words: str, tmp_path: Path
+) -> None:
+    done = Site(tmp_path, main).command("lines", *options)
+    assert done.returncode == exit_code
+    assert words in done.stderr
+    assert done.stdout == ""
+
+
+def test_a_host_without_postfix_has_no_finding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(postconf, "SYSTEM_PATH", str(tmp_path))
+    done = run(tmp_path, "postfix", "check", *POLICY, *QUARANTINE)
+    assert done.returncode == 0
+    assert done.stdout == "This host has no Postfix.\n"
