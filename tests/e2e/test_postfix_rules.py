@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster import PostfixUse, check_postfix
 from raftcluster.mail import postconf
 from tests.e2e.quarantine_lines import MAIN_LINES, MASTER_LINES
 from tests.support.commands import run
@@ -248,6 +249,14 @@ def test_a_rule_that_acts_before_the_mark_is_added_is_found(tmp_path: Path) -> N
     site = Site(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
     assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
     assert site.findings(*QUARANTINE, "--marked-by", "client") == []
+
+
+def test_a_rule_is_an_error_at_a_node_without_a_quarantine(tmp_path: Path) -> None:
+    site = Site(tmp_path, RSPAMD + MAIN_LINES, MASTER_LINES)
+    (finding,) = check_postfix(PostfixUse.from_status({}), site.folder) or ()
+    assert finding.level == "error"
+    assert "--quarantine 127.0.0.1:9779" in finding.remedy
+    assert check_postfix(PostfixUse(), site.folder) == []
 
 
 def test_a_shared_pattern_file_gets_the_table_changed_beside_it(tmp_path: Path) -> None:

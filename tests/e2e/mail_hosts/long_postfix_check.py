@@ -67,7 +67,7 @@ class Site:
         assert self.findings(*options) == []
 
     def has_alarm(self) -> bool:
-        return any(each["code"] == "postfix" for each in self._client.status()["alarms"])
+        return "postfix" in self._client.status()["alarms"]
 
     def send(self, message: str, recipient: str) -> None:
         with self._hosts.inside(2):
@@ -99,7 +99,7 @@ def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
         node.init()
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("MAIL_CONFIG", str(folder / "postfix"))
-            node.launch("--quarantine", "127.0.0.1:9779", "--nameservers", "none")
+            node.launch("--quarantine", "127.0.0.1:9779", "--nameserver", "none")
         stack.callback(node.stop)
         eventually(lambda: node.command("status").returncode == 0 and node.leader(), READY_SECONDS, "the node leads")
         yield Site(hosts, system_log, node, folder / "postfix")
