@@ -70,10 +70,10 @@ def _show_lines(result: dict[str, list[str]]) -> None:
 @site_options
 @click.pass_context
 def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
-    """Name each setting that defeats greylisting, tables or quarantine.
+    """Name each setting that defeats a feature, with its remedy.
 
-    An error loses or stalls mail; with a warning, mail flows, but not as intended. The exit code is 16 if there is
-    either, and 0 if there is none or the host has no Postfix.
+    The features are greylisting, shared tables and quarantine. An error loses or stalls mail; with a warning, mail
+    flows, but not as intended. The exit code is 16 if there is either, and 0 if there is none or no Postfix.
     """
     found = raftcluster.check_postfix(_use(given), config_dir)
     findings = [dataclasses.asdict(each) for each in found or ()]
@@ -92,7 +92,10 @@ def _show_findings(result: dict[str, Any]) -> None:
 
 def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:
     """Return what the running node offers, with the values of the options in the place of its own."""
-    changes = {name: None if value == "none" and name in _FEATURES else value for name, value in given.items() if value}
+    changes = {name: value for name, value in given.items() if value}
+    for name in _FEATURES:
+        if changes.get(name) == "none":
+            changes[name] = None
     if changes.get("files"):
         changes["files"] = os.path.abspath(changes["files"])
     try:
