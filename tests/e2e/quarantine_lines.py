@@ -20,5 +20,6 @@ MASTER_LINES: Final = _block_after("In `master.cf`")
 MASTER_LINES_WITH_CONTENT_FILTER: Final = re.sub(
     r"  -o receive_override_options=.*\n", _block_after("### With a content filter"), MASTER_LINES
 )
+AMAVIS_LINES: Final = _block_after("### With amavis")
 MARKED_BY_SENDER: Final = MAIN_LINES.replace("milter_header_checks", "header_checks")
 """The lines of main.cf for a test without a milter, whose client writes the mark itself."""

@@ -217,6 +217,12 @@ class Postfix:
         eventually(lambda: self.log().count(RELOADED) > earlier, what="Postfix has reloaded")
         eventually(lambda: not any(each.is_running() for each in former), what="its former SMTP servers have ended")
 
+    def change(self, setting: str) -> None:
+        """Put a line into main.cf, and reload."""
+        done = self._hosts.run(self._number, "postconf", "-c", str(self.configuration), "-e", setting)
+        assert done.returncode == 0, done.stderr
+        self.reload()
+
     def wait(self) -> None:
         """The other half of `start`."""
         try:

@@ -1,4 +1,4 @@
-"""The quarantine behind a real rspamd, with rspamd's own rules but no module that looks up or downloads anything."""
+"""The quarantine behind a real rspamd, at two hosts."""
 
 from __future__ import annotations
 
@@ -6,48 +6,22 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
+from tests.e2e.daemons.rspamd import MILTER_PORT, start_rspamd
 from tests.e2e.hosts import Hosts
 from tests.e2e.mail_hosts.quarantine_hosts import quarantine_hosts
 from tests.e2e.quarantine_lines import MAIN_LINES
 from tests.support.helpers import eventually
 
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
-MILTER_PORT = 11332
 MARKED_BY_RSPAMD = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\n{MAIN_LINES}"
-RSPAMD_CONF = """\
-options {
-    filters = "regexp";
-    url_tld = "${DBDIR}/suffixes";
-    disable_hyperscan = true;
-    disable_monitoring = true;
-    dns { nameserver = ["127.0.0.1"]; }
-}
-lang_detection { languages_enable = ["en"]; }
-logging { type = "console"; level = "info"; }
-lua = "$RULESDIR/rspamd.lua";
-actions { add_header = 20; reject = 1000; }
-regexp { LOTTERY { re = "Subject=/lottery/iH"; score = 50; } }
-worker "rspamd_proxy" {
-    bind_socket = "127.0.0.1:PORT";
-    milter = yes;
-    count = 1;
-    upstream "local" { default = yes; self_scan = yes; }
-}
-"""
 
 
 def test_what_rspamd_marks_is_held_and_released_without_a_second_scan(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path
 ) -> None:
-    configuration = tmp_path / "rspamd.conf"
-    configuration.write_text(RSPAMD_CONF.replace("PORT", str(MILTER_PORT)))
     with ExitStack() as stack:
         for number in (1, 2):
-            (home := tmp_path / f"rspamd{number}").mkdir()
-            (home / "suffixes").write_text("org\ntest\n")  # The whole list takes long to compile.
-            folders = [f"--var={name}={home}" for name in ("DBDIR", "RUNDIR", "LOGDIR")]
-            command = ["rspamd", "--no-fork", "--insecure", "--config", str(configuration), *folders]
-            stack.callback(hosts.start(number, f"rspamd mx{number}", command, home / "log").stop)
+            stack.callback(start_rspamd(hosts, number, tmp_path / f"rspamd{number}").stop)
         site = stack.enter_context(quarantine_hosts(hosts, system_log, tmp_path, MARKED_BY_RSPAMD))
         eventually(lambda: all(hosts.listens(n, MILTER_PORT, at="127.0.0.1") for n in (1, 2)), what="rspamd listens")
 
