@@ -51,13 +51,13 @@ def show_messages(found: Sequence[Mapping[str, Any]]) -> None:
             **each,
             "from": _cell(each.get("from_header") or each["sender"]),
             "first": _cell(each["first"]),
-            "delivered": f"{each['delivered']} of {each['recipients']}",
+            "released": f"{each['delivered']} of {each['recipients']}",
             "subject": _cell(each["subject"]),
             "why": _cell(("MALWARE " if each.get("malware") else "") + each.get("why", "")),
         }
         for each in found
     ]
-    output.records("id", "captured", "from", "first", "delivered", "subject", "why")(rows)
+    output.records("id", "captured", "from", "first", "released", "subject", "why")(rows)
 
 
 def harmless(text: str) -> output.Harmless:

@@ -1,4 +1,4 @@
-"""A real amavis as a content filter. It has no scanners, and takes mail of the envelope sender `bulk` for spam."""
+"""A real amavis as a content filter. Its scanner finds nothing, but the envelope sender `bulk` scores as spam."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ $enable_dkim_verification = 0;
 $path = '/usr/bin:/bin';
 @local_domains_maps = (1);
 @bypass_virus_checks_maps = (1);
-@spam_scanners = ();
+@spam_scanners = (['none', 'Amavis::SpamControl::ExtProg', 'sed', ['-n', '']]);
 @score_sender_maps = ({{'.' => [new_RE([qr'^bulk@' => 20])]}});
 $sa_tag_level_deflt = 2;
 $sa_tag2_level_deflt = 6.31;
@@ -58,8 +58,9 @@ def amavis(hosts: Hosts, number: int, settings: str) -> Iterator[None]:
         shutil.chown(home, "amavis")
         text = CONFIGURATION.format(home=home, port=PORT, return_port=RETURN_PORT, settings=settings)
         (top / "amavisd.conf").write_text(text)
-        command = ["unshare", "--pid", "--fork", "--kill-child", "amavisd", "-c", f"{top}/amavisd.conf", "foreground"]
+        command = ["amavisd", "-c", f"{top}/amavisd.conf", "foreground"]
         child = hosts.start(number, "amavis", command, top / "output")
-        stack.callback(child.kill)
+        stack.callback(child.stop)
+        stack.callback(lambda: print(*(each.read_text() for each in home.glob("log"))))
         eventually(lambda: child.alive() and hosts.listens(number, PORT, at="127.0.0.1"), START_SECONDS, "amavis")
         yield

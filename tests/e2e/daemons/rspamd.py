@@ -20,11 +20,9 @@ options {
 lang_detection { languages_enable = ["en"]; }
 logging { type = "console"; level = "info"; }
 lua = "$RULESDIR/rspamd.lua";
+lua = "${DBDIR}/bulk.lua";
 actions { add_header = 100; reject = 1000; }
-regexp {
-    LOTTERY { re = "Subject=/lottery/iH"; score = 200; }
-    BULK { re = "check_smtp_data('from', /bulk@/)"; score = 200; }
-}
+regexp { LOTTERY { re = "Subject=/lottery/iH"; score = 200; } }
 worker "rspamd_proxy" {
     bind_socket = "127.0.0.1:PORT";
     milter = yes;
@@ -32,15 +30,22 @@ worker "rspamd_proxy" {
     upstream "local" { default = yes; self_scan = yes; }
 }
 """
+BULK_RULE: Final = """\
+rspamd_config.BULK = {
+    callback = function(task) return task:get_helo() == "bulk.far.example" end,
+    score = 200,
+}
+"""
 
 
 def start_rspamd(hosts: Hosts, number: int, home: Path) -> Child:
     """Start rspamd on a host, with its files and its `log` in the new folder `home`. It listens some time later.
 
-    It marks mail with "lottery" in the subject, and mail of the envelope sender `bulk`.
+    It marks mail with "lottery" in the subject, and mail of a client that greets as `bulk.far.example`.
     """
     home.mkdir()
     (home / "rspamd.conf").write_text(CONFIGURATION.replace("PORT", str(MILTER_PORT)))
+    (home / "bulk.lua").write_text(BULK_RULE)
     (home / "suffixes").write_text("org\ntest\n")  # The whole list takes long to compile.
     folders = [f"--var={name}={home}" for name in ("DBDIR", "RUNDIR", "LOGDIR")]
     command = ["rspamd", "--no-fork", "--insecure", "--config", str(home / "rspamd.conf"), *folders]

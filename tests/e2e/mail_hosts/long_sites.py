@@ -6,7 +6,6 @@ import re
 import smtplib
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -158,26 +157,73 @@ def test_a_client_that_declares_smtputf8_without_need(site: MailSite, key: DkimK
         check_release(site, key, "SMTPUTF8", "BODY=8BITMIME")
 
 
-def test_the_sender_is_rewritten_once_by_postsrsd(site: MailSite, key: DkimKey, tmp_path: Path) -> None:
+@pytest.fixture
+def postsrsd(site: MailSite, tmp_path: Path) -> Iterator[None]:
+    (tmp_path / "secret").write_text("a secret for this test alone\n")
+    child = site.hosts.start(1, "postsrsd", ["postsrsd", "-4", f"-s{tmp_path}/secret", "-dsrs.test"], tmp_path / "log")
+    eventually(lambda: site.hosts.listens(1, 10002, at="127.0.0.1"), what="postsrsd listens")
+    yield
+    child.stop()
+
+
+def is_rewritten_once(stored: Stored) -> bool:
+    return bool(re.match(rb"Return-Path: <SRS0=[^=]+=\w+=far\.example=bulk@srs\.test>\n", stored.content))
+
+
+@pytest.mark.usefixtures("postsrsd")
+def test_srs_for_all_mail(site: MailSite, key: DkimKey) -> None:
     main = """\
 sender_canonical_maps = tcp:127.0.0.1:10001
 sender_canonical_classes = envelope_sender
 recipient_canonical_maps = tcp:127.0.0.1:10002
 recipient_canonical_classes = envelope_recipient, header_recipient
 """
-    (tmp_path / "secret").write_text("a secret for this test alone\n")
-    command = ["postsrsd", "-4", f"-s{tmp_path}/secret", "-dsrs.test"]
-    with ExitStack() as stack:
-        stack.callback(site.hosts.start(1, "postsrsd", command, tmp_path / "log").kill)
-        eventually(lambda: site.hosts.listens(1, 10002, at="127.0.0.1"), what="postsrsd listens")
-        stack.enter_context(site.running(RSPAMD + ALIASES + main))
-        for each in check_release(site, key):
-            assert re.match(rb"Return-Path: <SRS0=[^=]+=\w+=far\.example=bulk@srs\.test>\n", each.content)
+    with site.running(RSPAMD + ALIASES + main):
+        assert all(map(is_rewritten_once, check_release(site, key)))
 
 
-def test_the_archive_of_always_bcc_is_one_more_held_recipient(site: MailSite, key: DkimKey) -> None:
+@pytest.mark.usefixtures("postsrsd")
+def test_srs_only_for_mail_that_is_forwarded_through_a_second_port(site: MailSite, key: DkimKey) -> None:
+    abroad = "carl@abroad.example"
+    main = "default_transport = forward:[127.0.0.1]:10027\n" + ALIASES.replace(CARL, abroad)
+    master = f"""\
+forward unix - - n - - smtp -o smtp_helo_name=forward.test
+127.0.0.1:10027 inet n - n - - smtpd -o smtpd_milters= -o cleanup_service_name=srs-cleanup
+  -o content_filter=lmtp:inet:127.0.0.1:{dovecot.PORT} -o mynetworks=127.0.0.1 -o local_header_rewrite_clients=
+  -o smtpd_relay_restrictions=permit_mynetworks,reject -o smtpd_recipient_restrictions=
+srs-cleanup unix n - n - 0 cleanup
+  -o sender_canonical_maps=tcp:127.0.0.1:10001 -o sender_canonical_classes=envelope_sender
+"""
+    with site.running(RSPAMD + main, STOCK_LMTP + master):
+        released = check_release(site, key, users=(ANN, BOB, abroad))
+    assert [is_rewritten_once(each) for each in released] == [False, False, True]
+
+
+def test_the_archive_of_always_bcc_gets_what_is_released_to_a_user(site: MailSite, key: DkimKey) -> None:
+    message = key.signed(MESSAGE, *SIGNED_FIELDS)
     with site.running(f"{RSPAMD}{ALIASES}always_bcc = {ARCHIVE}\n"):
+        unmarked = {each.user: without_traces(each) for each in site.send(ORDINARY, [ANN], message)}
+        assert list(unmarked) == [ANN, ARCHIVE, BOB]
+        assert site.send(BULK, [ANN], message) == []
+        (ident,) = site.held()
+        numbers = {each["address"].decode(): each["number"] for each in site.quarantine.show(ident)["recipients"]}
+        assert sorted(numbers) == [ANN, ARCHIVE, BOB]
+        released = site.arrived(site.quarantine.release(ident, numbers[ANN])["detail"])
+    assert list(map(without_traces, released)) == [unmarked[ANN], unmarked[ARCHIVE]]
+    assert all(key.is_verified(each.content) for each in released)
+
+
+def test_the_copy_of_recipient_bcc_maps_is_one_more_held_recipient(site: MailSite, key: DkimKey) -> None:
+    with site.running(f"{RSPAMD}{ALIASES}recipient_bcc_maps = inline:{{ {ANN}={ARCHIVE} }}\n"):
         check_release(site, key, users=(ANN, ARCHIVE, BOB, CARL))
+
+
+def test_stray_control_characters_arrive_as_they_do_unmarked(site: MailSite) -> None:
+    message = MESSAGE + b"a stray\rreturn\r.\rand a NUL: \0\r\n"
+    with site.running():
+        unmarked = site.send(ORDINARY, [ANN], message)
+        site.send(BULK, [ANN], message)
+        assert list(map(without_traces, site.release_all())) == list(map(without_traces, unmarked))
 
 
 def test_a_released_mail_that_has_bounced_is_released_again(site: MailSite) -> None:

@@ -1,6 +1,6 @@
 """A whole mail site on one host: Postfix, rspamd, a node with the quarantine, and Dovecot with Sieve.
 
-A test sends the same message twice. The filters mark it by its envelope sender, so the two have the same bytes.
+A test sends the same message twice. The filters mark it by its envelope and its client, so the two have the same bytes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ tlsmgr unix - - n - 1 tlsmgr
 STOCK_LMTP: Final = "lmtp unix - - n - - lmtp\n"
 
 _FIELD_OF_A_HOP: Final = re.compile(
-    rb"^(?:Return-Path: .*|Received: .*(?:\n\t.*)*?\n\tby (?:mx1\.test|amavis\.test|\S+ with LMTP).*(?:\n\t.*)*)\n",
+    rb"^(?:Return-Path: .*"
+    rb"|Delivered-To: .*@example\.test"
+    rb"|Received: .*(?:\n[ \t].*)*?\n[ \t]by (?:mx1\.test|localhost \(amavis\.test|\S+ with LMTP).*(?:\n[ \t].*)*)\n",
     re.MULTILINE,
 )
 _RENAMED_MARK: Final = re.compile(rb"^X-Released-Spam.*(?:\n[ \t].*)*\n", re.MULTILINE)
@@ -72,8 +74,9 @@ class MailSite:
 
     def send(self, sender: str, recipients: Sequence[str], message: bytes, *options: str) -> list[Stored]:
         """Send a message from another host, with these parameters of MAIL, and return what reaches the mailboxes."""
+        helo = "bulk.far.example" if sender.endswith(BULK) else "mail.far.example"
         with self.hosts.inside(2):
-            smtp = smtplib.SMTP(self.hosts.address(1), PORT, "mail.far.example", READY_SECONDS)
+            smtp = smtplib.SMTP(self.hosts.address(1), PORT, helo, READY_SECONDS)
         with smtp:
             smtp.ehlo()
             if smtp.has_extn("starttls"):
