@@ -11,6 +11,7 @@ import os
 import re
 from pathlib import Path
 
+from tests.e2e.daemons.dovecot import Stored
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.mail_site import BULK, ORDINARY, mail_site, without_traces
 
@@ -29,6 +30,11 @@ def as_transmitted(path: Path) -> bytes:
     return re.sub(rb"\r?\n", b"\r\n", path.read_bytes())
 
 
+def with_former_marks(released: Stored) -> Stored:
+    """Give their names back to the marks that a sample has brought along from some other filter."""
+    return released._replace(content=re.sub(rb"(?m)^([Xx]-)Released-(?!Spam: Yes$)", rb"\1", released.content))
+
+
 def test_no_sample_is_changed_beyond_what_an_unmarked_one_is(system_log: SystemLog, tmp_path: Path) -> None:
     folders = [CPYTHON, *(Path(each) for each in os.environ.get("MAIL_SAMPLES", "").split(":") if each)]
     changed: list[Path] = []
@@ -40,7 +46,7 @@ def test_no_sample_is_changed_beyond_what_an_unmarked_one_is(system_log: SystemL
                 (unmarked,) = site.send(ORDINARY, [ANN], as_transmitted(path))
                 assert site.send(BULK, [ANN], as_transmitted(path)) == [], path
                 (released,) = site.release_all()
-                if without_traces(released) != without_traces(unmarked):
+                if without_traces(with_former_marks(released)) != without_traces(unmarked):
                     changed.append(path)
                     (tmp_path / f"{path.name}.unmarked").write_bytes(unmarked.content)
                     (tmp_path / f"{path.name}.released").write_bytes(released.content)
