@@ -51,8 +51,24 @@ def list_(newest: int | None, **terms: Any) -> None:
 @click.option("--headers", is_flag=True, help="Also show the message's header.")
 def show(id: str, headers: bool) -> None:
     """Show the message ID, its recipients, and why it is held."""
-    found = {**_readable(control().quarantine.show(id)), **description(id)}
+    found = {**_with_copies(_readable(control().quarantine.show(id))), **description(id)}
     output.result({**found, "headers": control().quarantine.headers(id)} if headers else found, _show_message)
+
+
+def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
+    """Add what each host has of the message. It is `intact` only if its record is, and one of its copies."""
+    try:
+        copies = control().quarantine.copies(found["id"])
+    except Rejected as error:
+        if error.subject == "quarantine.copies":  # A node of version 0.2 does not know this call.
+            return found
+        raise
+    if copies is None:
+        return found
+    intact = found["intact"]
+    if intact is not False and not {"intact", "unchecked"} & {*copies.values()}:
+        intact = None if "no answer" in copies.values() else False
+    return {**found, "intact": intact, "copies": copies}
 
 
 def _show_message(found: dict[str, Any]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Command, Duration, control, data_directory, progress
+from raftcluster.cli.verify_mail import show_held_mail, with_held_mail
 
 _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftcluster.Unavailable)}
 
@@ -26,11 +28,15 @@ def verify(ctx: click.Context, within: float, offline: bool, app: str | None) ->
     The tables are compared at one log entry while the cluster runs. The exit code is 0 if everything is equal and
     intact, 14 if there is a difference or damage, which is named, and 5 if there is none but a member did not
     answer or there is no quorum. Only --offline uses --app: running nodes have their program already.
+
+    Each host also reads its files of held mail, except with --offline. A damaged file, and a message of which no host
+    has an intact copy, count as damage.
     """
+    end = time.monotonic() + within
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()
         if offline
-        else control().verify(deadline=within, progress=progress)
+        else with_held_mail(control().verify(deadline=within, progress=progress), end)
     )
     output.result(found, _show)
     if found["error"] is not None:
@@ -60,6 +66,8 @@ def _show(found: Mapping[str, Any]) -> None:
             click.echo(f"{node['name']}: and {node['more_troubles']} more")
         if node["reason"]:
             click.echo(f"{node['name']} did not answer: {output.text(node['reason'])}")
+    if "held_mail" in found:
+        show_held_mail(found["held_mail"])
 
 
 def _state(node: Mapping[str, Any]) -> str:

@@ -142,6 +142,8 @@ class QuarantineStatus(TypedDict):
     """The number of messages that this host has yet to fetch; None while it counts them."""
     missing: int
     """The number of messages that neither this host nor a linked member has."""
+    damaged: int
+    """The number of messages whose file here was found damaged, and of which no member has given an intact copy."""
     only_here: int
     """The number of messages of which no other member is known to have a copy; 0 in a cluster of one."""
 

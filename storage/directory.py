@@ -324,7 +324,7 @@ def read_file(file: Path) -> bytes:
         return opened.read()
 
 
-def replace_file(target: Path, data: bytes, *, has_failpoints: bool = False) -> None:
+def replace_file(target: Path, data: bytes | bytearray, *, has_failpoints: bool = False) -> None:
     """Write the file `target`, mode 0600, durably and atomically. Raises `OSError`."""
     temporary = target.with_name(f".{target.name}.new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)

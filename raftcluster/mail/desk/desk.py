@@ -29,6 +29,7 @@ from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.quarantine.api import Quarantine, RecipientState
+from raftcluster.mail.quarantine.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.matching import original_address
@@ -66,6 +67,7 @@ _WORDS: Final[dict[type[RaftclusterError], str]] = {
     DeliveryFailed: "The mail server has refused this mail or cannot read it; the mail is still held. "
     f"Trying again will not help. {_ADMINISTRATOR}",
     Tampered: f"The stored mail is damaged. {_ADMINISTRATOR}",
+    MessageLost: f"This mail is lost: no server has it any more. {_ADMINISTRATOR}",
     Unavailable: "Too few mail servers are reachable, so nothing was done. Try again in a few minutes.",
     OutcomeUnknown: "It is not certain whether this has worked. Search again in two minutes before you repeat it.",
     RaftclusterError: f"This server cannot do that. {_ADMINISTRATOR}",

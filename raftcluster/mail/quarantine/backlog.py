@@ -119,10 +119,6 @@ class Backlog:
         self._move(ids, self._to_fetch, self._lost)
         self._move(ids, self._away, self._lost)
 
-    def is_lost(self, ident: str) -> bool:
-        """Say whether all members have answered that they lack this message."""
-        return ident in self._lost
-
     def expect_away(self) -> None:
         """Count the messages that are away as to be fetched, because a member has linked that may have them."""
         self._expect(self._away)

@@ -4,8 +4,9 @@ Messages stay out of the Raft log. They travel on a stream of the kind `STREAM`,
 [id, size]. The answer has the chunks of each message in turn, then an empty one; that alone for a message that the
 member lacks. Only the digest in the record makes a copy valid. A request for one byte of a message asks whether the
 member has it. The item `_CHECKSUMS` asks for the checksums of its store; version 0.2 answers it with nothing.
+Likewise for an item [id, digest], which has the member read its file and answer with the `FileState`.
 
-A round costs what has changed since the last one, which `Records` finds. A survey compares all records with all files:
+A round costs what has changed since the last one, which `RecordIds` finds. A survey compares all records with all files:
 at the start, and then every few minutes. What is still lacking is asked for again after a survey, and when a member has
 linked or was removed.
 """
@@ -19,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Literal
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
@@ -30,12 +31,12 @@ from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import id_at
-from raftcluster.mail.quarantine.backlog import Backlog, Count, Tally
+from raftcluster.mail.quarantine.backlog import Backlog, Count, Tally, count
 from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
-from raftcluster.mail.quarantine.records import Records
-from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.records import RecordIds
+from raftcluster.mail.quarantine.store import MessageStore, is_id
 from raftcluster.mail.quarantine.sweeper import Sweeper
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
@@ -72,6 +73,14 @@ _CHECKSUMS: Final = "checksums"
 OnIds = Callable[[Sequence[str]], None]
 """A callback that gets the ids of some messages."""
 
+FileState = Literal["intact", "damaged", "absent", "unchecked"]
+"""What a host has of a message. A host of version 0.2 can only say that it has a file, which is then unchecked."""
+_ANSWERED_STATES: Final[Mapping[bytes, FileState]] = {b"intact": "intact", b"damaged": "damaged", b"absent": "absent"}
+
+
+class MessageLost(Unavailable):
+    """All members have answered, and none has the message. Trying again does not help."""
+
 
 class Copies(Background):
     """Keeps the `store` in line with the records, and sends its messages to other members.
@@ -86,10 +95,14 @@ class Copies(Background):
         self._store = store
         self._members = members
         self._streams: set[Stream] = set()
-        self._records = Records(host, self._on_records, self._rest)
+        self._records = RecordIds(host, self._on_records, self._rest)
         self._sweeper = Sweeper(host, store, self._rest)
         self._captured = IdSet()
         """The messages that this host has captured since the last round."""
+        self._suspect = IdSet()
+        """The messages whose file a check has found damaged or deleted, and which the next round replaces."""
+        self._damaged = IdSet()
+        """The messages whose file is damaged, and of which no member has given an intact copy."""
         self._watchers: list[tuple[OnIds, OnIds]] = []
         self._wanted = IdSet()
         """The messages to ask for. One leaves when it has arrived, or is due and all linked members have answered."""
@@ -136,26 +149,53 @@ class Copies(Background):
     def open(self, ident: str) -> BinaryIO:
         """Open a message as an `OpenMessage` does, but first replace its file if that is missing or damaged.
 
-        Raises `Unavailable` when no member has the message.
+        Raises `MessageLost` if no member has the message, and `Unavailable` if none has it that answers.
         """
         own = None
         with suppress(OSError), self._store.open(ident) as file:
             own = file.read(limits.QUARANTINE_MESSAGE_BYTES)
         content = self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(ident))).content
         if own is not None and _is_intact(content, own):
+            self._damaged.remove([ident])
             return io.BytesIO(own)
+        silent = self._members().keys() - {self._host.id, *self.processes()}
         for peer in self.sources():
-            for _, message in self._download(peer, [content], on_failure=lambda: None):
+            for _, message in self._download(peer, [content], on_failure=partial(silent.add, peer)):
                 with suppress(RaftclusterError):  # A full store does not prevent a release.
                     self._put(ident, message)
                 return io.BytesIO(message)
         if own is not None:
+            self._damaged.add([ident])
             return io.BytesIO(own)  # The caller reports the damage.
-        raise Unavailable(
-            "the message is neither on this host nor on a member that answers",
-            subject=ident,
-            remedy=f"start {content.node}, which has captured it, with --quarantine, and try again",
-        )
+        if silent:
+            raise Unavailable(
+                "the message is neither on this host nor on a member that answers",
+                subject=ident,
+                remedy=f"start {' and '.join(sorted(map(self._links.label, silent)))}, and try again",
+            )
+        remedy = "put a saved copy of its file into the folder quarantine of a host, or else discard it"
+        if self.processes().keys() - self.sources().keys():
+            remedy = f"if a member that runs without --quarantine has its file, start it with that; or {remedy}"
+        raise MessageLost("the message is lost: no host has an intact file of it", subject=ident, remedy=remedy)
+
+    def check(self, ident: str, digest: bytes) -> FileState:
+        """Read this host's file of a message, and have it replaced if it is damaged or was deleted."""
+        state: FileState
+        try:
+            with self._store.open(ident) as file:
+                state = "intact" if _digest(file) == digest else "damaged"
+        except FileNotFoundError:
+            state = "absent"
+        except OSError:
+            state = "damaged"
+        if state == "damaged" or ((state == "intact") != self._store.has_noted(ident)):
+            self._suspect.add([ident])
+            self.wake()
+        return state
+
+    def damaged(self) -> Count:
+        """Return the messages whose file was found damaged and could not be replaced. Never waits."""
+        return count(self._damaged)
 
     def serve(self, stream: Stream) -> None:
         """Answer a member's request. Thread: the stream's."""
@@ -167,6 +207,8 @@ class Copies(Background):
                         while left > 0 and (chunk := file.read(min(left, _CHUNK_BYTES))):
                             stream.send(chunk)
                             left -= len(chunk)
+                case [str(ident), bytes(digest)] if is_id(ident):
+                    stream.send(self.check(ident, digest).encode())
                 case str() if item == _CHECKSUMS:
                     stream.send(self._store.checksums())
             stream.send(b"")
@@ -235,6 +277,7 @@ class Copies(Background):
             if self._sweeper.delete_gone(_TURN_SECONDS):
                 self._is_full = False
                 self.wake()
+        self._mend()
         self._forget_settled()
         self._fetch()
 
@@ -252,6 +295,7 @@ class Copies(Background):
         self._note_lacking([ident for ident in come if not self._store.has_noted(ident)])
         self._wanted.remove(gone)
         self._backlog.remove(gone)
+        self._damaged.remove(gone)
         self._sweeper.note_gone(gone)
         for _, on_gone in self._watchers:
             on_gone(gone)
@@ -300,6 +344,8 @@ class Copies(Background):
     def _want_backlog(self) -> None:
         for ids in self._backlog.batches(_SURVEYED_AT_ONCE):
             self._wanted.add(ids)
+        for ids in self._damaged.batches(_SURVEYED_AT_ONCE):
+            self._suspect.add(ids)
         self._unasked = None
 
     def _survey(self) -> None:
@@ -318,6 +364,23 @@ class Copies(Background):
             self._sweeper.delete_orphans(unrecorded)
         self._want_backlog()
         self._is_full = False
+
+    def _mend(self) -> None:
+        """Replace the files that a check has found damaged, and note those that were added or deleted by hand."""
+        end = time.monotonic() + _TURN_SECONDS
+        for (ident,) in self._suspect.batches(1):
+            self._suspect.remove([ident])
+            self._store.look_at(ident)
+            if self._store.has_noted(ident):
+                with suppress(UnknownMessage, Unavailable):
+                    self.open(ident).close()
+                self._still_lacking([ident])
+            else:
+                self._damaged.remove([ident])
+                self._note_lacking([ident])
+            if time.monotonic() >= end:
+                self.wake()
+                return
 
     def _forget_settled(self) -> None:
         """End an alarm soon after its messages have come another way. This reads a sample; a survey reads the rest."""
@@ -431,6 +494,7 @@ class Copies(Background):
         except RaftclusterError as error:
             self.trouble = f"messages of other hosts are not copied: {error}"
             raise
+        self._damaged.remove([ident])
         self.trouble = ""
 
     def _contents(self, ids: Iterable[str]) -> list[Content]:
@@ -445,6 +509,18 @@ class Copies(Background):
     def _rest(self, seconds: float = _REST_SECONDS) -> None:
         if self._closed.wait(seconds):
             raise Unavailable("the node is closed", subject=self._host.name)
+
+
+def ask_for_states(links: MemberLinks, peer: str, contents: Sequence[Content]) -> list[FileState]:
+    """Have a member check its files of these messages. Raises the errors of a stream."""
+    with closing(links.open_stream(peer, STREAM)) as stream:
+        stream.send([[each.reference, each.digest] for each in contents])
+        answers = [_receive(stream, max(map(len, _ANSWERED_STATES))) for _ in contents]
+    if all(each in _ANSWERED_STATES for each in answers):
+        return [_ANSWERED_STATES[each] for each in answers]
+    with closing(links.open_stream(peer, STREAM)) as stream:  # The member runs version 0.2.
+        stream.send([[each.reference, 1] for each in contents])
+        return ["unchecked" if _receive(stream, 1) else "absent" for _ in contents]
 
 
 def _read_messages(ids: Iterable[str], tables: ReadTables, now: int) -> list[HeldMessage]:
@@ -466,12 +542,19 @@ def _read_ages(ids: Iterable[str], tables: ReadTables, now: int) -> dict[str, fl
 
 
 def _receive(stream: Stream, size: int) -> bytes:
-    message = bytearray()
+    message = io.BytesIO()  # It hands its bytes over without a copy.
     while (chunk := stream.receive()) != b"":
-        if not isinstance(chunk, bytes) or len(message) + len(chunk) > size:
+        if not isinstance(chunk, bytes) or message.tell() + len(chunk) > size:
             raise Unavailable("the answer is not the message that was asked for", subject=stream.label)
-        message += chunk
-    return bytes(message)
+        message.write(chunk)
+    return message.getvalue()
+
+
+def _digest(file: BinaryIO) -> bytes:
+    digest = hashlib.sha256()
+    while chunk := file.read(_CHUNK_BYTES):
+        digest.update(chunk)
+    return digest.digest()
 
 
 def _is_intact(content: Content, message: bytes) -> bool:

@@ -12,6 +12,7 @@ from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backup import MessageFiles
+from raftcluster.mail.quarantine.census import Census
 from raftcluster.mail.quarantine.copies import STREAM
 from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
 from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
@@ -66,6 +67,12 @@ class QuarantineExtension(Extension):
             self.held_mail = self._open_held_mail(context, self._holding)
             self._parts.callback(self.held_mail.close)
             self._former_mail = FormerMail(context, self.held_mail.store)
+        self.census = Census(
+            context.host,
+            context.links,
+            lambda: {each.node_id: each.name for each in context.node.members.list()},
+            self.held_mail.copies if self.held_mail else None,
+        )
         self._message_files.open(context.host, self.held_mail)
 
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:

@@ -29,7 +29,7 @@ from raftcluster.mail.quarantine.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
-from raftcluster.mail.quarantine.headers import read_headers
+from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.index import SearchIndex
 from raftcluster.mail.quarantine.machine import UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
@@ -88,7 +88,7 @@ class HeldMail:
         quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
         self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
-        self.receiver = LmtpReceiver(listen, self.hold)
+        self.receiver = LmtpReceiver(listen, self.hold, folder)
         self.threads = (self.receiver, self.room, self.index, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
@@ -96,13 +96,13 @@ class HeldMail:
         """Stop receiving. Idempotent."""
         self.receiver.close()
 
-    def hold(self, envelope: Envelope, message: bytes) -> str:
+    def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
         """Hold a message and return its id. The same message is held only once, however often it is given.
 
         The errors are those of `MessageStore.put` and `Quarantine.capture`.
         """
         digest = hashlib.sha256(message).digest()
-        headers = read_headers(message, "subject", "message-id", "received")
+        headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
         with self._stored(envelope, digest, message) as ident:
             try:
@@ -131,6 +131,7 @@ class HeldMail:
                 "limit": self.store.limit,
                 "to_fetch": tally.to_fetch.number if tally.to_fetch.number or tally.is_complete else None,
                 "missing": tally.away.number + tally.lost.number,
+                "damaged": self.copies.damaged().number,
                 "only_here": self._only_copies.count().number,
             }
         }
@@ -158,6 +159,7 @@ class HeldMail:
             ),
             ("on no linked member", tally.away, "start the members that are down"),
             ("on no member", tally.lost, "start the host that took them with --quarantine, or else discard them"),
+            ("damaged on this host", self.copies.damaged(), "no linked member has an intact copy: run `verify`"),
             ("on this host only", self._only_copies.count(), "keep its disk, and run another member with --quarantine"),
         )
         return "; ".join(
@@ -167,7 +169,7 @@ class HeldMail:
         )
 
     @contextmanager
-    def _stored(self, envelope: Envelope, digest: bytes, message: bytes) -> Iterator[str]:
+    def _stored(self, envelope: Envelope, digest: bytes, message: bytes | bytearray) -> Iterator[str]:
         """Write a message and give its id. The file is not deleted while the `with` block captures it."""
         *sender, recipients = envelope.values()
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]

@@ -1,27 +1,37 @@
-"""Messages while they arrive: each is read in blocks into one buffer, and all buffers together have a limit.
+"""Messages while they arrive: each is read in blocks into a file without a name, and only a few are in memory at once.
 
 A sender chooses the number of lines, so nothing here makes an object for each line. `split` and `re.sub` would.
 """
 
 from __future__ import annotations
 
-import io
-from collections.abc import Iterator
-from contextlib import contextmanager
+import asyncio
+import logging
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
 from typing import Final
 
-from raftcluster.internal.limits import MIB
+from raftcluster.internal.limits import KIB, MIB
 from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.store import has_disk_room
 
 QUARANTINE_INCOMING_MESSAGES: Final = 32
 """This many messages are read or stored at once. By default, Postfix sends up to 20."""
 QUARANTINE_INCOMING_BYTES: Final = 256 * MIB
 """The messages that are being read or stored may together be this large. Twenty of Postfix's default limit of 10 MB
 fit."""
+QUARANTINE_LOADED_BYTES: Final = 32 * MIB
+"""The messages that are in memory to be stored may together be this large. A larger one is there alone."""
 
 assert limits.QUARANTINE_MESSAGE_BYTES <= QUARANTINE_INCOMING_BYTES, "The largest message is taken when it comes alone."
 
 
+log = logging.getLogger("raftcluster.quarantine")
+
+_SMALL_BYTES: Final = 256 * KIB
+"""A message stays in memory while it is no larger than this."""
 _CRLF: Final = b"\r\n"
 _END: Final = b"\r\n.\r\n"
 _NO_BYTE: Final = "\u0100"
@@ -66,11 +76,17 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 class Intake:
     """The messages that are being read or stored. Thread: the receiver's."""
 
-    def __init__(self) -> None:
+    def __init__(self, folder: Path) -> None:
+        """Large messages wait on the disk of `folder`."""
+        self.folder = folder
         self._messages: set[IncomingMessage] = set()
+        self._loaded_bytes = 0
+        self._queue = asyncio.Lock()
+        """Messages are loaded in the order of their arrival, so that small ones cannot keep a large one waiting."""
+        self._unloaded = asyncio.Event()
 
     def is_busy(self) -> bool:
-        """Say whether so many messages are in progress that no other may begin."""
+        """Say whether the number of messages in progress is at its limit."""
         return len(self._messages) >= QUARANTINE_INCOMING_MESSAGES
 
     def room(self) -> int:
@@ -86,6 +102,21 @@ class Intake:
             yield message
         finally:
             self._messages.remove(message)
+            message.drop()
+
+    @asynccontextmanager
+    async def memory_for(self, message: IncomingMessage) -> AsyncIterator[None]:
+        """Wait until a message may be in memory as a whole, which it may until the `with` block ends."""
+        async with self._queue:
+            while self._loaded_bytes and self._loaded_bytes + message.size > QUARANTINE_LOADED_BYTES:
+                self._unloaded.clear()
+                await self._unloaded.wait()
+            self._loaded_bytes += message.size
+        try:
+            yield
+        finally:
+            self._loaded_bytes -= message.size
+            self._unloaded.set()
 
 
 class IncomingMessage:
@@ -95,7 +126,9 @@ class IncomingMessage:
         self.size = 0
         """The bytes that have arrived. They are still counted after the buffer is dropped."""
         self._intake = intake
-        self._buffer = io.BytesIO()
+        self._buffer = tempfile.SpooledTemporaryFile(  # noqa: SIM115 - `drop` closes it.
+            _SMALL_BYTES, prefix=".", suffix=".new", dir=str(intake.folder)
+        )
 
     @property
     def is_too_large(self) -> bool:
@@ -104,7 +137,7 @@ class IncomingMessage:
 
     @property
     def is_dropped(self) -> bool:
-        """Whether the message has passed its own limit, or that of all messages in progress."""
+        """Whether the message has passed its own limit, or that of all messages in progress, or of the disk."""
         return self._buffer.closed
 
     def append(self, part: bytes) -> None:
@@ -113,10 +146,33 @@ class IncomingMessage:
         if self.is_dropped:
             return
         if self.is_too_large or self._intake.room() < 0:
-            self._buffer.close()
-        else:
-            self._buffer.write(part)
+            self.drop()
+            return
+        try:
+            if self.size > _SMALL_BYTES and not has_disk_room(self._intake.folder, len(part)):
+                self.drop()
+            else:
+                self._buffer.write(part)
+        except OSError as error:
+            log.warning("a message cannot be written to %s: %s", self._intake.folder, error)
+            self.drop()
 
-    def content(self) -> bytes:
-        """Return a message that was not dropped. An empty one gets a line end, which a release needs."""
-        return self._buffer.getvalue() or _CRLF
+    def drop(self) -> None:
+        """Give up the buffer. Idempotent."""
+        with suppress(OSError):
+            self._buffer.close()
+
+    @contextmanager
+    def content(self) -> Iterator[bytearray]:
+        """Give a message that was not dropped. An empty one gets a line end, which a release needs.
+
+        It is emptied after the `with` block, since an exception's traceback may keep it until a garbage collection.
+        """
+        message = bytearray(self.size) if self.size else bytearray(_CRLF)
+        try:
+            self._buffer.seek(0)
+            if self._buffer.readinto(message) != self.size:
+                raise OSError("the disk has not returned the whole message")
+            yield message
+        finally:
+            message.clear()

@@ -19,6 +19,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from aiosmtpd.lmtp import LMTP
@@ -35,8 +36,8 @@ from raftcluster.transport.ports import Address
 
 log = logging.getLogger("raftcluster.quarantine")
 
-Hold = Callable[[Envelope, bytes], str]
-"""Holds a message and returns its id."""
+Hold = Callable[[Envelope, bytearray], str]
+"""Holds a message and returns its id. The message is valid only during the call."""
 _ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
 _LINE_BYTES: Final = 4 * core_limits.KIB
 """Of a command: it holds the longest address with all parameters."""
@@ -48,8 +49,10 @@ class LmtpReceiver(Background):
     Its creation raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen at the address.
     """
 
-    def __init__(self, address: Address, hold: Hold) -> None:
+    def __init__(self, address: Address, hold: Hold, folder: Path) -> None:
+        """Large messages wait on the disk of `folder` until it is their turn to be held."""
         super().__init__("lmtp")
+        self._folder = folder
         found = sockets.addresses(address[0])
         if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
             text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
@@ -70,7 +73,7 @@ class LmtpReceiver(Background):
         self._loop.run_until_complete(self._serve())
 
     async def _serve(self) -> None:
-        intake = Intake()
+        intake = Intake(self._folder)
         server = await self._loop.create_server(
             lambda: _Connection(self._hold, intake, self._loop), sock=self._listener
         )
@@ -125,7 +128,6 @@ class _Connection(LMTP):
                 await self.push("354 End data with <CR><LF>.<CR><LF>")
                 await self._read(message)
                 reply = await self._store(message)
-            del message  # It no longer counts, so it must not stay in memory while a client is slow to read the reply.
             self._set_post_data_state()  # type: ignore[no-untyped-call]
             await self.push("\r\n".join([reply] * len(self.held.recipients)))  # LMTP answers for each recipient.
 
@@ -148,9 +150,15 @@ class _Connection(LMTP):
         if message.is_dropped:
             return _refusal("452 4.3.1", "the messages that are arriving at once are too large")
         try:
-            return f"250 2.0.0 held as {await asyncio.to_thread(self._hold, self.held, message.content())}"
+            async with self._intake.memory_for(message):
+                ident = await asyncio.to_thread(self._load_and_hold, message)
+            return f"250 2.0.0 held as {ident}"
         except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
             return await self.handle_exception(error)
+
+    def _load_and_hold(self, message: IncomingMessage) -> str:
+        with message.content() as content:
+            return self._hold(self.held, content)
 
     def _answer(self, command: Callable[[str, dict[str, str]], str], word: str, arg: str | None, status: str) -> str:
         found = _ARGUMENT.fullmatch(arg or "")

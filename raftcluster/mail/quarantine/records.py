@@ -45,7 +45,7 @@ class _Glance(NamedTuple):
     records: int
 
 
-class Records:
+class RecordIds:
     """Follows this node's tables. Thread: one calls `follow` and `compare_all`, and any may use the rest."""
 
     def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:

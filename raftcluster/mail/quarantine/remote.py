@@ -32,6 +32,14 @@ def _exported(extension: Any, *, id: str, author: str = "", deadline: float = CA
     return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
 
 
+def _census(extension: Any, *, after: str = "") -> Value:
+    return extension.census.page(after)._asdict()
+
+
+def _copies(extension: Any, *, id: str) -> Value:
+    return extension.census.of_message(id)
+
+
 class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node encrypts, and keeps the key."""
 
@@ -55,3 +63,11 @@ class RemoteQuarantine(ApiPart):
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id)
     capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
+
+    @CALLS.declared("quarantine.census", _census)
+    def census(self, after: str = "") -> Value:
+        """Have all hosts read their files of the next messages after this id, and return the counts of a page."""
+
+    @CALLS.declared("quarantine.copies", _copies, right="change")
+    def copies(self, id: str) -> Value:
+        """Return what each host has of a message, by the host's name. This is None if an embedding program keeps it."""

@@ -97,7 +97,7 @@ class MessageStore:
         """Open a message for reading. Raises `OSError`, and `Rejected` for what is no id."""
         return open_file(self._path(ident))
 
-    def put(self, ident: str, message: bytes) -> None:
+    def put(self, ident: str, message: bytes | bytearray) -> None:
         """Write a message durably. Raises `QuarantineFull` and the errors of the storage."""
         path = self._path(ident)
         self._read_all()
@@ -137,13 +137,23 @@ class MessageStore:
                 for ident in ids:
                     seen[group_of(ident)] += 1
                     if not self.has_noted(ident):
-                        self._look_at(ident)
+                        self.look_at(ident)
                 yield ids
         for group, count in enumerate(seen):
             if count != self._files.count_in(group):
                 for ident in self._files.ids(group):
-                    self._look_at(ident)
+                    self.look_at(ident)
                 yield []
+
+    def look_at(self, ident: str) -> None:
+        """Note whether a message has a file, which may have been added or deleted by hand."""
+        path = self._path(ident)
+        self._read_all()
+        with self._writing, refusals(path):
+            try:
+                self._note(ident, path.stat().st_size)
+            except FileNotFoundError:
+                self._note(ident, None)
 
     def _read_all(self) -> None:
         while self.read_more():
@@ -166,14 +176,6 @@ class MessageStore:
             raise
         self._is_read = len(entries) < _NAMES_AT_ONCE
 
-    def _look_at(self, ident: str) -> None:
-        path = self._path(ident)
-        with self._writing, refusals(path):
-            try:
-                self._note(ident, path.stat().st_size)
-            except FileNotFoundError:
-                self._note(ident, None)
-
     def _note(self, ident: str, size: int | None) -> None:
         with self._noting:
             self._files.remove(ident)
@@ -188,6 +190,16 @@ class MessageStore:
                 remedy="use a node of that program",
             )
         return self.folder / ident
+
+
+def has_disk_room(folder: Path, size: int) -> bool:
+    """Say whether this many more bytes leave the node its reserve on the folder's disk. Raises `OSError`."""
+    return shutil.disk_usage(folder).free - size >= QUARANTINE_RESERVE_BYTES
+
+
+def is_id(name: str) -> bool:
+    """Say whether this can be the name of a message's file."""
+    return _ID.fullmatch(name) is not None
 
 
 def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:

@@ -119,7 +119,7 @@ def test_a_missing_or_damaged_file_is_replaced_by_an_intact_copy_only(cluster: C
     with pytest.raises(Tampered):
         cluster[0].quarantine.release(ident, 1)
     files[0].unlink()
-    with pytest.raises(Unavailable, match="neither on this host nor on a member"):
+    with pytest.raises(Unavailable, match="the message is lost"):
         cluster[0].quarantine.release(ident, 1)
     assert not files[0].exists()
     assert cluster[0].quarantine.show(ident).recipients[0].claims == 0
@@ -396,6 +396,27 @@ def test_the_host_with_the_only_copy_raises_the_alarm(cluster: Cluster, monkeypa
     cluster[0].quarantine.discard(ident)
     eventually(lambda: not copies_alarm(cluster[0]), what="the discard ends the alarm")
     wait_until_ready(*cluster)
+
+
+def test_checksums_spare_the_questions_about_messages_that_a_restarted_member_still_has(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keeper = cluster[0].keeper
+    assert keeper is not None
+    cluster.stop(2)
+    ids = [hold(cluster[0], f"mail {number}") for number in range(3)]
+
+    def is_confirmed() -> bool:
+        answers = keeper._only_copies._held_by.copy()
+        return len(answers.get((cluster[1].id, keeper.copies.sources().get(cluster[1].id, "")), ())) == len(ids)
+
+    eventually(is_confirmed, what="the member has said that it has them")
+    monkeypatch.setattr(only_copies, "_ASKED_AT_ONCE", 2)
+    monkeypatch.setattr(keeper.copies, "held_by", lambda peer, ids: [])
+    cluster.stop(1)
+    cluster.start(1)
+    eventually(is_confirmed, what="its new process has said so, though no question is answered")
+    assert cluster[0].status()["quarantine"]["only_here"] == 0
 
 
 def test_a_cluster_of_one_has_no_alarm_for_its_only_copies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

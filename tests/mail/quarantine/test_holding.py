@@ -227,7 +227,8 @@ def test_failed_releases_say_what_to_do(host: Host, monkeypatch: pytest.MonkeyPa
     ident = host.hold()
     (host.keeper.store.folder / ident).unlink()
     done = run(host.path, "quarantine", "release", ident, "1")
-    assert done.returncode == Unavailable.exit_code and "try again" in done.stderr
+    assert done.returncode == Unavailable.exit_code
+    assert "the message is lost" in done.stderr
     assert host.hold() == ident
     host.server.answers["."] = ""
     done = run(host.path, "quarantine", "release", ident, "1")

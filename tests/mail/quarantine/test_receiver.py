@@ -10,10 +10,11 @@ import threading
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
-from raftcluster.mail.quarantine import delivery, incoming
+from raftcluster.mail.quarantine import delivery, incoming, store
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import DataDecoder
@@ -36,18 +37,18 @@ SECONDS = 60.0
 class Receiver:
     """A real receiver that holds its messages in a list."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
         self.held: list[bytes] = []
         self.may_answer = threading.Event()
         self.may_answer.set()
         self._stack = stack
-        self._server = LmtpReceiver(("127.0.0.1", 0), self._hold)
+        self._server = LmtpReceiver(("127.0.0.1", 0), self._hold, folder)
         stack.callback(self._server.close)
         stack.callback(self.may_answer.set)
         self._server.start()
 
-    def _hold(self, envelope: Envelope, message: bytes) -> str:
-        self.held.append(message)
+    def _hold(self, envelope: Envelope, message: bytearray) -> str:
+        self.held.append(bytes(message))
         self.may_answer.wait(SECONDS)
         return "an-id"
 
@@ -59,9 +60,9 @@ class Receiver:
 
 
 @pytest.fixture
-def receiver() -> Iterator[Receiver]:
+def receiver(tmp_path: Path) -> Iterator[Receiver]:
     with ExitStack() as stack:
-        yield Receiver(stack)
+        yield Receiver(stack, tmp_path)
 
 
 def begin(client: smtplib.LMTP) -> int:
@@ -181,7 +182,7 @@ def test_receiving_takes_little_more_memory_than_the_message_has(receiver: Recei
     before = peak_from_now()
     client.send(data)
     assert client.getreply()[0] == 250
-    assert tracemalloc.get_traced_memory()[1] - before < 1.5 * LARGE
+    assert tracemalloc.get_traced_memory()[1] - before < 2.5 * LARGE, "the test keeps a copy of its own"
     is_whole = receiver.held == [message.replace(b"a\r", b"a ")]
     assert is_whole
 
@@ -192,7 +193,7 @@ def test_releasing_makes_no_copy_of_the_message(receiver: Receiver, kind: str) -
     message = LINES[kind] * (LARGE // len(LINES[kind]))
     before = peak_from_now()
     release(receiver, message)
-    assert tracemalloc.get_traced_memory()[1] - before < 1.5 * LARGE, "only the receiver at the far end has one"
+    assert tracemalloc.get_traced_memory()[1] - before < 2.5 * LARGE, "only the far end has it, and keeps a copy"
     is_whole = receiver.held == [message]
     assert is_whole
 
@@ -245,6 +246,40 @@ def test_a_message_is_deferred_while_others_take_the_memory(
     assert first.getreply()[0] == 250
     assert send(second, message) == 250
     assert receiver.held == [message, message]
+
+
+def test_messages_wait_on_the_disk_while_others_take_the_memory(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(incoming, "QUARANTINE_LOADED_BYTES", 700_000)
+    waiting: list[int] = []
+    memory_for = incoming.Intake.memory_for
+
+    def noted(intake: incoming.Intake, message: incoming.IncomingMessage) -> object:
+        waiting.append(message.size)
+        return memory_for(intake, message)
+
+    monkeypatch.setattr(incoming.Intake, "memory_for", noted)
+    messages = [b"%d" % number * 300_000 + b"\r\n" for number in range(5)]
+    clients = [receiver.connect() for _ in messages]
+    receiver.may_answer.clear()
+    for client, message in zip(clients, messages, strict=True):
+        assert begin(client) == 354
+        client.send(message + END)
+    eventually(lambda: len(waiting) == 5 and len(receiver.held) >= 2, what="all have arrived")
+    assert receiver.connect().noop()[0] == 250
+    assert len(receiver.held) == 2
+    receiver.may_answer.set()
+    assert [client.getreply()[0] for client in clients] == [250] * 5
+    assert sorted(receiver.held) == messages
+
+
+def test_a_large_message_is_deferred_rather_than_take_the_disks_reserve(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store, "QUARANTINE_RESERVE_BYTES", 1 << 62)
+    assert send(receiver.connect(), b"x" * 300_000 + b"\r\n") == 452
+    assert receiver.held == []
 
 
 def test_data_needs_a_recipient_and_takes_no_argument(receiver: Receiver) -> None:

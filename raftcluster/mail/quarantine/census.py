@@ -1,0 +1,159 @@
+"""The census: it has every host read its files of held messages, and counts the intact copies of each.
+
+Any member can take it, also one that runs no quarantine. It goes page by page, so that its memory does not grow.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.extension import MemberLinks
+from raftcluster.internal.host import Host
+from raftcluster.internal.limits import MIB
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
+from raftcluster.mail.quarantine.copies import STREAM, Copies, FileState, ask_for_states
+from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
+from raftcluster.mail.quarantine.store import is_id
+
+log = logging.getLogger("raftcluster.quarantine")
+
+_PAGE_MESSAGES: Final = 1_000
+"""A page has at most this many messages."""
+_PAGE_FILE_BYTES: Final = 256 * MIB
+"""A page ends when its messages are this large, so that a slow disk reads them within the time of a call."""
+_ROWS: Final = 200
+"""This many records are read at once on the tick thread."""
+
+_States = Mapping[str, Sequence[FileState] | None]
+"""The state of each message's file by the host's name, or None for a host that has not answered."""
+
+
+class CensusPage(NamedTuple):
+    """What the hosts have of some messages. A file that a host of version 0.2 has counts as intact."""
+
+    messages: int
+    single: list[str]
+    """The ids of the messages of which one intact copy was found."""
+    lost: list[str]
+    """The ids of the messages of which no member has an intact copy."""
+    unknown: list[str]
+    """The ids of the messages of which only a member that has not answered can have an intact copy."""
+    hosts: dict[str, dict[str, int]]
+    """The number of files in each `FileState`, by the name of each host that runs the quarantine and has answered."""
+    damaged: dict[str, list[str]]
+    """The ids of the damaged files, by the host's name."""
+    silent: list[str]
+    """The names of the members that have not answered."""
+    next: str
+    """The id after which the next page begins. It is empty at the end."""
+
+
+class Census:
+    """Asks the hosts about their files. Any thread but the tick thread may call the methods."""
+
+    def __init__(
+        self, host: Host, links: MemberLinks, names: Callable[[], Mapping[str, str]], copies: Copies | None
+    ) -> None:
+        """`names` returns the name of each member by its id. `copies` is None if this node runs no quarantine."""
+        self._host = host
+        self._links = links
+        self._names = names
+        self._copies = copies
+
+    def page(self, after: str) -> CensusPage:
+        """Count the copies of the next messages after an id, or of the first ones. Raises `Unavailable`."""
+        contents, last = self._read(_to_key(after) if after else b"")
+        states = self._ask_all(contents)
+        ids = [each.reference for each in contents]
+        held = self._host.query(NAME, partial(_read_recorded, ids), consistency="linearizable")
+        found = {
+            name: {ident: state for ident, state in zip(ids, answer, strict=True) if ident in held}
+            for name, answer in states.items()
+            if answer is not None
+        }
+        silent = sorted(states.keys() - found.keys())
+        copies = Counter(ident for each in found.values() for ident in each if each[ident] in ("intact", "unchecked"))
+        nowhere = sorted(held - copies.keys())
+        return CensusPage(
+            messages=len(held),
+            single=sorted(ident for ident, number in copies.items() if number == 1),
+            lost=[] if silent else nowhere,
+            unknown=nowhere if silent else [],
+            hosts={name: dict(Counter[str](each.values())) for name, each in found.items()},
+            damaged={name: [ident for ident in each if each[ident] == "damaged"] for name, each in found.items()},
+            silent=silent,
+            next=last.hex(),
+        )
+
+    def of_message(self, ident: str) -> dict[str, str] | None:
+        """Return the `FileState` of a message, or "no answer", by the name of each host that may have it.
+
+        The result is None for a message that an embedding program keeps. Raises `UnknownMessage`.
+        """
+        content = self._host.query(NAME, lambda tables, now: read_message(tables, now, _to_key(ident))).content
+        if not _is_stored_by_hosts(content):
+            return None
+        return {name: answer[0] if answer else "no answer" for name, answer in sorted(self._ask_all([content]).items())}
+
+    def _read(self, after: bytes) -> tuple[list[Content], bytes]:
+        contents: list[Content] = []
+        size = 0
+        for _ in range(_PAGE_MESSAGES // _ROWS):
+            messages, after = self._host.query(NAME, partial(_read_messages, after))
+            for content in filter(_is_stored_by_hosts, (each.content for each in messages)):
+                contents.append(content)
+                size += content.size
+                if size >= _PAGE_FILE_BYTES:
+                    return contents, content.id
+            if not after:
+                break
+        return contents, after
+
+    def _ask_all(self, contents: Sequence[Content]) -> _States:
+        if not contents:
+            return {}
+        names = self._names()
+        links = self._links.links()
+        peers = [
+            peer
+            for peer in names.keys() - {self._host.id}
+            if peer not in links or STREAM in links[peer].hello.get("streams", ())
+        ]
+        with ThreadPoolExecutor(len(names) + 1, "raftcluster-census") as pool:
+            answers = {names[peer]: pool.submit(self._ask, peer, contents) for peer in peers if peer in links}
+            states: dict[str, Sequence[FileState] | None] = dict.fromkeys(names[peer] for peer in peers)
+            if self._copies is not None:
+                states[self._host.name] = [self._copies.check(each.reference, each.digest) for each in contents]
+            return states | {name: answer.result() for name, answer in answers.items()}
+
+    def _ask(self, peer: str, contents: Sequence[Content]) -> list[FileState] | None:
+        try:
+            return ask_for_states(self._links, peer, contents)
+        except RaftclusterError as error:
+            log.debug("%s has not said which messages it has intact: %s", self._links.label(peer), error)
+            return None
+
+
+def _to_key(ident: str) -> bytes:
+    if not is_id(str(ident).lower()):
+        raise Rejected(f"{ident!r:.80} is no message's id", subject="id", remedy="see `raftcluster quarantine list`")
+    return bytes.fromhex(ident)
+
+
+def _is_stored_by_hosts(content: Content) -> bool:
+    return content.reference == content.id.hex()
+
+
+def _read_messages(after: bytes, tables: ReadTables, now: int) -> tuple[list[HeldMessage], bytes]:
+    return read_page(tables, now, after, _ROWS, QUARANTINE_PAGE_BYTES)
+
+
+def _read_recorded(ids: Sequence[str], tables: ReadTables, now: int) -> set[str]:
+    return {ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is not None}

@@ -1,0 +1,94 @@
+"""The packed sets and the store behave like plain sets and folders, in a fraction of the memory."""
+
+from __future__ import annotations
+
+import math
+import random
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from raftcluster.mail.quarantine import id_set
+from raftcluster.mail.quarantine import store as quarantine_store
+from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, equal_groups, group_of
+from raftcluster.mail.quarantine.id_set import IdSet
+from raftcluster.mail.quarantine.store import MessageStore
+from tests.support.helpers import SEED
+
+
+def any_ids(dice: random.Random, count: int) -> list[str]:
+    """Return ids of few different bytes, so that one is often found across the border of two others."""
+    return [bytes(dice.choices([0, 0, 0, 0, 0, 0, 1, 255], k=16)).hex() for _ in range(count)]
+
+
+def test_a_set_of_ids_is_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(id_set, "_PAGE_IDS", 2)
+    dice = random.Random(SEED)
+    pool = any_ids(dice, 80)
+    packed = IdSet()
+    plain: set[str] = set()
+    for _ in range(300):
+        ids = dice.sample(pool, dice.choice([0, 1, 5, 60]))
+        assert packed.among(ids) == sorted(plain.intersection(ids))
+        if dice.random() < 0.5:
+            packed.add(ids)
+            plain.update(ids)
+        else:
+            packed.remove(ids)
+            plain.difference_update(ids)
+        border = dice.choice(pool)
+        assert len(packed) == len(plain)
+        assert {ident for ident in pool if ident in packed} == plain
+        assert packed.after(border, 7) == sorted(ident for ident in plain if ident > border)[:7]
+        assert [ident for batch in packed.batches(3) for ident in batch] == sorted(plain, reverse=True)
+
+
+def test_a_message_takes_few_bytes_of_memory() -> None:
+    dice = random.Random(SEED)
+    ids = [dice.randbytes(16).hex() for _ in range(10_000)]
+    sizes = FileSizes()
+    tracemalloc.start()
+    try:
+        packed = IdSet(ids)
+        for ident in ids:
+            sizes.add(ident, 1)
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used < 50 * len(packed)
+
+
+def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(quarantine_store, "_NAMES_AT_ONCE", 3)
+    added, deleted, *kept = sorted({*any_ids(random.Random(SEED), 20)})
+    for name in (deleted, *kept, f".{added}.new", "notes.txt"):
+        (tmp_path / name).write_bytes(b"four")
+    store = MessageStore(tmp_path, 1_000)
+    assert store.size <= 3 * 4, "the start does not wait for the whole folder"
+    assert store.ids() == [deleted, *kept]
+    assert store.size == 4 * (1 + len(kept))
+    assert not (tmp_path / f".{added}.new").exists()
+
+    (tmp_path / deleted).unlink()
+    (tmp_path / added).write_bytes(b"1")
+    assert sorted(ident for ids in store.walk() for ident in ids) == [added, *kept]
+    assert store.ids() == [added, *kept]
+    assert store.size == 1 + 4 * len(kept)
+
+
+def test_checksums_tell_in_which_groups_two_stores_differ(tmp_path: Path) -> None:
+    dice = random.Random(SEED)
+    extra, removed, *common = (dice.randbytes(16).hex() for _ in range(10))
+    one = MessageStore(tmp_path / "one", 1_000)
+    other = MessageStore(tmp_path / "other", 1_000)
+    for ident in (*common, extra):
+        one.put(ident, b"x")
+    for ident in (removed, *reversed(common), *common):
+        other.put(ident, b"x")
+    other.remove(removed, written_before=math.inf)
+    assert {*range(GROUPS)} - {*equal_groups(one.checksums(), other.checksums())} == {group_of(extra)}
+    assert other.find(common[0][-20:]) == common[0]
+    assert other.find(removed[-20:]) is None
