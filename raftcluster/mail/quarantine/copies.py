@@ -6,9 +6,9 @@ member lacks. Only the digest in the record makes a copy valid. A request for on
 member has it. The item `_CHECKSUMS` asks for the checksums of its store; version 0.2 answers it with nothing.
 Likewise for an item [id, digest], which has the member read its file and answer with the `FileState`.
 
-A round costs what has changed since the last one, which `RecordIds` finds. A survey compares all records with all files:
-at the start, and then every few minutes. What is still lacking is asked for again after a survey, and when a member has
-linked or was removed.
+A round costs what has changed since the last one, which `RecordIds` finds. A survey compares all records with all
+files: at the start, and then every few minutes. What is still lacking is asked for again after a survey, and when a
+member has linked or was removed.
 """
 
 from __future__ import annotations
