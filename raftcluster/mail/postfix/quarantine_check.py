@@ -35,6 +35,8 @@ def check(
         own = filter_rules.effective_holds(configuration, entrance, present, marked_by)
         holds += own
         if not own:
+            # A rule that is too early for the site's filter still holds the mail that arrives with a mark.
+            holds += [each for each in present if each.passed[0] == entrance]
             yield _why_nothing_is_held(configuration, entrance, rules, release, marked_by)
     port = paths.listener(configuration, release) if release.is_loopback else None
     if port is not None and port.command == "smtpd":

@@ -156,7 +156,10 @@ def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Site) -
 def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: Site) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES):
-        assert site.findings(*WITHOUT_GREYLISTING) == [("warning", "127.0.0.1:10025/inet/receive_override_options")]
+        assert site.findings(*WITHOUT_GREYLISTING) == [
+            ("error", "127.0.0.1:9780/inet/receive_override_options"),
+            ("warning", "127.0.0.1:10025/inet/receive_override_options"),
+        ]
         site.send("Subject: spam, missed\r\n\r\nText\r\n", "info@lists.example")
         assert site.delivered_to("spam, missed") == [ANN]
         site.run_lines(*WITHOUT_GREYLISTING)
