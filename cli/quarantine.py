@@ -116,14 +116,13 @@ def release(
 
 
 def _release_one(id: str, number: int, claim: float, again: bool) -> None:
-    from raftcluster.mail.quarantine.machine import AlreadyDelivered
-
     options: dict[str, Any] = {"again": True} if again else {}  # A node of version 0.2 does not know the argument.
     try:
         done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, **options))
-    except AlreadyDelivered as error:
-        error.message = error.message.replace("has it: released", "had it handed to Postfix: released")
-        error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
+    except Rejected as error:
+        if error.code == "quarantine-delivered":
+            error.message = error.message.replace("has it: released", "had it handed to Postfix: released")
+            error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
         raise
     except OutcomeUnknown as error:
         if error.subject not in (id.lower(), "smtp"):  # Those two have advice of their own.

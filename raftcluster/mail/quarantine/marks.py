@@ -38,7 +38,7 @@ _INSERTED: Final = b"Released-"
 
 _FIELD: Final = re.compile(rb"^(%b)[ \t]*:" % b"|".join(_MARKS), re.IGNORECASE | re.MULTILINE)
 _SIGNATURE: Final = re.compile(
-    rb"^(?:dkim|arc-message)-signature[ \t]*:(.*(?:\n[ \t].*)*+)", re.IGNORECASE | re.MULTILINE
+    rb"^(?:dkim|arc-message)-signature[ \t]*:(.*?)(?:\n(?![ \t])|\Z)", re.IGNORECASE | re.MULTILINE | re.DOTALL
 )
 _SIGNED_NAMES: Final = re.compile(rb"(?:^|;)\s*+h\s*+=([^;]*)")
 _NAME: Final = re.compile(rb"[^:\s]+")
