@@ -46,7 +46,8 @@ def test_no_sample_is_changed_beyond_what_an_unmarked_one_is(system_log: SystemL
                 (unmarked,) = site.send(ORDINARY, [ANN], as_transmitted(path))
                 assert site.send(BULK, [ANN], as_transmitted(path)) == [], path
                 (released,) = site.release_all()
-                if without_traces(with_former_marks(released)) != without_traces(unmarked):
+                assert released.folder == "INBOX", path  # Its twin is in Junk if the sample has a mark of its own.
+                if without_traces(with_former_marks(released)).content != without_traces(unmarked).content:
                     changed.append(path)
                     (tmp_path / f"{path.name}.unmarked").write_bytes(unmarked.content)
                     (tmp_path / f"{path.name}.released").write_bytes(released.content)
