@@ -231,7 +231,8 @@ def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: L
     for recipient in ("box@example.test", b"latin\xe9@example.test"):
         envelope.rcpt(recipient)
     digest = sha256(message).digest()
-    ident = node.quarantine.capture(envelope, digest=digest, size=len(message), reference="1", reason="virus")
+    ident = node.quarantine.new_id()  # A program that uses it as the reference still keeps the message itself.
+    node.quarantine.capture(envelope, digest=digest, size=len(message), reference=ident, reason="virus", id=ident)
     (row,) = value(run("quarantine", "list", "--json"))
     assert (row["id"], row["first"], row["recipients"]) == (ident, "box@example.test", 2)
     assert "0 of 2" in run("quarantine", "list").stdout

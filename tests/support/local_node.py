@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from typing import Any
 
 from raftcluster.codec import Value
 from raftcluster.config.api import Config
@@ -14,6 +15,7 @@ from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.mail.quarantine.census import Census
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.tombstone import Tombstone
@@ -61,6 +63,8 @@ class LocalNode:
         self._mail.files.files = self.files
         self._mail.greylist.greylist = self.greylist
         self._mail.quarantine.quarantine = self.quarantine
+        no_links: Any = None  # Nobody is asked about the messages of an embedding program.
+        self._mail.quarantine.census = Census(self.host, no_links, dict, None)
         self.extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
         self.extensions._is_running = True
         self.held = threading.Event()

@@ -97,17 +97,18 @@ class Census:
 
         The result is None for a message that an embedding program keeps. Raises `UnknownMessage`.
         """
-        content = self._host.query(NAME, lambda tables, now: read_message(tables, now, _to_key(ident))).content
-        if not _is_stored_by_hosts(content):
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _to_key(ident)))
+        if not self._is_stored_by_hosts(message):
             return None
-        return {name: answer[0] if answer else "no answer" for name, answer in sorted(self._ask_all([content]).items())}
+        states = self._ask_all([message.content])
+        return {name: answer[0] if answer else "no answer" for name, answer in sorted(states.items())}
 
     def _read(self, after: bytes) -> tuple[list[Content], bytes]:
         contents: list[Content] = []
         size = 0
         for _ in range(_PAGE_MESSAGES // _ROWS):
             messages, after = self._host.query(NAME, partial(_read_messages, after))
-            for content in filter(_is_stored_by_hosts, (each.content for each in messages)):
+            for content in (each.content for each in messages if self._is_stored_by_hosts(each)):
                 contents.append(content)
                 size += content.size
                 if size >= _PAGE_FILE_BYTES:
@@ -115,6 +116,16 @@ class Census:
             if not after:
                 break
         return contents, after
+
+    def _is_stored_by_hosts(self, message: HeldMessage) -> bool:
+        """Tell held mail from that of an embedding program, which may also use the id as its reference."""
+        if message.content.reference != message.content.id.hex():
+            return False
+        if self._copies is not None:
+            return True
+        from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which takes long.
+
+        return message.content.is_sealed(message.seal, [KEY])
 
     def _ask_all(self, contents: Sequence[Content]) -> _States:
         if not contents:
@@ -145,10 +156,6 @@ def _to_key(ident: str) -> bytes:
     if not is_id(str(ident).lower()):
         raise Rejected(f"{ident!r:.80} is no message's id", subject="id", remedy="see `raftcluster quarantine list`")
     return bytes.fromhex(ident)
-
-
-def _is_stored_by_hosts(content: Content) -> bool:
-    return content.reference == content.id.hex()
 
 
 def _read_messages(after: bytes, tables: ReadTables, now: int) -> tuple[list[HeldMessage], bytes]:
