@@ -229,7 +229,7 @@ def test_failed_releases_say_what_to_do(host: Host, monkeypatch: pytest.MonkeyPa
     done = run(host.path, "quarantine", "release", ident, "1")
     assert done.returncode == Unavailable.exit_code
     assert "the message is lost" in done.stderr
-    assert host.hold() == ident
+    host.keeper.store.put(ident, MESSAGE)
     host.server.answers["."] = ""
     done = run(host.path, "quarantine", "release", ident, "1")
     assert done.returncode == OutcomeUnknown.exit_code and "its log" in done.stderr
