@@ -15,7 +15,6 @@ from raftcluster.cli.common import Commands, Duration, Since, author, control
 from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
 from raftcluster.errors import OutcomeUnknown, Rejected
 
-_ID_DIGITS = 32
 """An id is this long, which tells it from the number of a recipient."""
 
 
@@ -107,7 +106,7 @@ def release(
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
-    if id is not None and len(number) == 1 and len(number[0]) < _ID_DIGITS:
+    if id is not None and len(number) == 1 and len(number[0]) < upkeep.ID_DIGITS:
         _release_one(id, click.INT(number[0]), claim, again)
     elif again or click.get_current_context().get_parameter_source("claim") is not ParameterSource.DEFAULT:
         raise click.UsageError("--again and --claim are for one recipient of one message: give ID and NUMBER.")

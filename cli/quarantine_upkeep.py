@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -26,6 +27,8 @@ from raftcluster.cli.common import (
 )
 from raftcluster.errors import OutcomeUnknown, Rejected
 
+ID_DIGITS: Final = 32
+_ID: Final = re.compile(rf"[0-9a-fA-F]{{{ID_DIGITS}}}")
 _DISCARD_STEP: Final = 2_000
 """One call discards this many messages, so that it ends in time."""
 
@@ -101,6 +104,7 @@ def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, A
 
 def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
     """Discard these messages, or those that the terms select, after confirmation."""
+    _check_ids(ids)
     quarantine = control().quarantine
     found = _select(terms)
     ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if not each["others"]]
@@ -122,21 +126,25 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
 
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
     """Release these messages, or those that the terms select, after confirmation. A failure sets the exit code."""
+    _check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
     quarantine = control().quarantine
-    found = [each for each in reversed(_select(terms)) if each["waiting"]]
+    selected = _select(terms)
+    found = [each for each in reversed(selected) if each["waiting"]]
     infected = {each["id"] for each in found if each["malware"] and not malware}
     ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if each["id"] not in infected]
     if infected:
         progress(f"left out as malware, which --malware releases: {_messages(len(infected))}")
     recipient = terms.get("recipient", "")
     if ids:
-        _confirm(f"release {_messages(len(ids))} to {recipient or 'each recipient that lacks them'}", yes)
+        _confirm(f"release {_messages(len(ids))} to {recipient or 'all recipients that are still waiting'}", yes)
     outcomes = []
     for ident in ids:
         for each in quarantine.release_many([ident], recipient=recipient, malware=malware, author=author()):
             outcomes.append({**each, "address": each["address"].decode("utf-8", "backslashreplace")})
             if not output.is_json():
                 click.echo(output.text(_outcome_line(outcomes[-1])))
+    if (ids or selected) and not outcomes and not infected:
+        progress("no recipient is waiting for this mail; `release ID NUMBER --again` repeats a release")
     counts = Counter(each["outcome"] for each in outcomes)
     summary = f"handed to Postfix: {counts['delivered']}, failed: {counts['failed']}, unknown: {counts['unknown']}"
     output.result({"outcomes": outcomes, "malware": sorted(infected)}, summary)
@@ -150,8 +158,28 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
     return f"{outcome['id']} {outcome['address'] or '-'} {what}: {outcome['detail']}"
 
 
+def _check_ids(ids: Sequence[str], advice: str = "") -> None:
+    """Refuse a malformed id before anything is done. The node gets the ids in steps, and would notice it too late."""
+    for each in ids:
+        if not _ID.fullmatch(each):
+            raise Rejected(
+                f"{each!r:.80} is no message's id, so nothing was done",
+                subject="id",
+                remedy=f"{ID_DIGITS} hexadecimal digits, see `list`{advice}",
+            )
+
+
 def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
-    return list(pages(partial(control().quarantine.select, **terms), "messages")) if terms else []
+    """Return the messages that fit the terms. If an address fits none, say why `list` may yet show some."""
+    if not terms:
+        return []
+    found = list(pages(partial(control().quarantine.select, **terms), "messages"))
+    if not found and ("sender" in terms or "recipient" in terms):
+        progress(
+            "no held mail fits: only the envelope counts here, as `show ID` has it,"
+            " while `list` also finds the From header and aliases"
+        )
+    return found
 
 
 def _describe(terms: Mapping[str, Any]) -> str:

@@ -116,3 +116,30 @@ def test_many_messages_are_released_and_discarded_after_confirmation(host: Host)
     assert run(host.path, "quarantine", "discard", "--before", "1h").stdout == "discarded 0 messages\n"
     assert run(host.path, "quarantine", "discard", *others, "--yes").stdout == "discarded 2 messages\n"
     assert host.listed() == [shared]
+
+
+def test_a_slip_among_the_arguments_releases_and_discards_nothing(host: Host) -> None:
+    held = host.hold(MESSAGE, "<a@example.net>", ANN, BOB, "<carl@example.org>")
+
+    done = run(host.path, "quarantine", "release", held, "1", "2", "--yes")
+    assert done.returncode == Rejected.exit_code
+    assert "give one ID and one NUMBER" in done.stderr
+    assert host.server.taken == []
+
+    done = run(host.path, "quarantine", "discard", held, held[:8])
+    assert f"'{held[:8]}' is no message's id" in done.stderr
+    assert "Go on?" not in done.stderr
+    assert host.listed() == [held]
+
+
+def test_a_command_that_takes_no_message_says_why(host: Host) -> None:
+    held = host.hold(b"From: billing@supplier.example\r\n\r\n", "<bounces@example.net>", ANN)
+    for command in ("release", "discard"):
+        done = run(host.path, "quarantine", command, "--sender", "billing@supplier.example", "--yes")
+        assert done.returncode == 0
+        assert "only the envelope counts" in done.stderr
+
+    assert "--again" not in run(host.path, "quarantine", "release", held, "--yes").stderr
+    for selection in ([held], ["--sender", "bounces@example.net"]):
+        assert "--again" in run(host.path, "quarantine", "release", *selection, "--yes").stderr
+    assert len(host.server.taken) == 1
