@@ -337,7 +337,7 @@ class Runtime:
         self._links.close()
 
     def _closed_error(self) -> Unavailable:
-        return Unavailable("the node is closed", subject=self.replica.me)
+        return Unavailable("the node is closed", subject=self.id)
 
     def _refuse_requests(self) -> None:
         """Fail the requests that are left after the tick thread has ended. Runs on any thread."""
