@@ -14,7 +14,6 @@ from raftcluster.assembly import defaults
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, data_directory
 from raftcluster.cli.log_writer import LogWriter
-from raftcluster.cli.variables import MisspeltVariables, find_misspellings
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -133,11 +132,7 @@ def serve(
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
     settings |= load_app(app)
-    if misspellings := find_misspellings(os.environ, [str(each.name) for each in serve.params]):
-        misspelt = MisspeltVariables(misspellings)
-        settings["extensions"] = [*settings.get("extensions", ()), misspelt]
-        for finding in misspelt.findings:
-            log.warning("%s", finding)
+    _report_misspelt_variables(settings, log)
     settings["roster"] = _roster(settings, listen, mail=not no_mail)
     if no_mail and settings["roster"] is None:
         raftcluster.existing_node(data_directory(), mail=False)  # The option cannot take mail out of a cluster.
@@ -156,6 +151,18 @@ def serve(
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
         service.wait()
+
+
+def _report_misspelt_variables(settings: dict[str, Any], log: logging.Logger) -> None:
+    """Log each misspelt variable, and add the extension that raises their alarm to the node's `settings`."""
+    # An extension loads the parts of a node, which the other commands must not wait for.
+    from raftcluster.cli.variables import MisspeltVariables, find_misspellings
+
+    if misspellings := find_misspellings(os.environ, [str(each.name) for each in serve.params]):
+        misspelt = MisspeltVariables(misspellings)
+        settings["extensions"] = [*settings.get("extensions", ()), misspelt]
+        for finding in misspelt.findings:
+            log.warning("%s", finding)
 
 
 def _roster(settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool) -> raftcluster.Roster | None:
