@@ -102,7 +102,7 @@ def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:
         use = raftcluster.PostfixUse.from_status(control().status())
     except NotRunning as error:
         if not any(changes.get(name) for name in _FEATURES):
-            error.remedy = "start the node, or name the features with --policy, --quarantine or --files"
+            error.remedy = "start `raftcluster serve`, or name the features with --policy, --quarantine or --files"
             raise
         use = raftcluster.PostfixUse()
     return dataclasses.replace(use, **changes)

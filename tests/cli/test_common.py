@@ -37,7 +37,11 @@ WITHOUT_A_NODE = set(
 )
 
 
-ONE_OF: dict[tuple[str, ...], list[str]] = {("config", "set"): ["1"]}
+ONE_OF: dict[tuple[str, ...], list[str]] = {
+    ("config", "set"): ["1"],
+    ("quarantine", "release"): ["0" * 32, "1"],
+    ("quarantine", "discard"): ["0" * 32],
+}
 """What else must be given to commands that take one of several things."""
 
 

@@ -53,6 +53,7 @@ RELEASED_DURATIONS = {
     "wait_s": "Members.move Members.remove Members.replace",
 }
 """These stay for the programs that use them. The table does not grow."""
+POINTS_IN_TIME = ("since", "until", "before", "moment")
 
 
 def test_a_new_duration_is_called_deadline_or_lifetime() -> None:
@@ -60,7 +61,7 @@ def test_a_new_duration_is_called_deadline_or_lifetime() -> None:
         f"{function}({each.name})"
         for function, each in public_parameters()
         if each.annotation in ("float", "float | None")
-        and each.name not in ("deadline", "lifetime", "since", "until", "moment")  # The last three are points in time.
+        and each.name not in ("deadline", "lifetime", *POINTS_IN_TIME)
         and function not in RELEASED_DURATIONS.get(each.name, "").split()
     }
     assert others == set()
