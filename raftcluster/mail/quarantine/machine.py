@@ -268,7 +268,7 @@ class QuarantineAct(NamedTuple):
 
     number: int
     what: str
-    """One of `ACT_KINDS` or `RELEASE_ACT_KINDS`."""
+    """One of `ACT_KINDS`, `RELEASE_ACT_KINDS` or `UPKEEP_ACT_KINDS`."""
     message: bytes
     """The message's id."""
     recipient: int
