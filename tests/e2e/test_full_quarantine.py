@@ -14,7 +14,6 @@ from tests.e2e.node import READY_SECONDS, RaftNode
 from tests.e2e.test_quarantine_lines import ANN, MARK, SENDER, MailHost
 from tests.support.helpers import eventually
 
-QUICK_RETRIES = "queue_run_delay = 1s\nminimal_backoff_time = 1s\nmaximal_backoff_time = 1s\n"
 FORGED = f"forged@{DOMAIN}"
 """The bounces to this sender arrive in the test's mailbox."""
 
@@ -36,10 +35,14 @@ def marked(subject: str, kilobytes: int) -> str:
 
 def test_waiting_mail_is_held_after_a_discard_at_either_limit(site: tuple[MailHost, RaftNode]) -> None:
     host, node = site
-    with host.postfix(QUICK_RETRIES) as postfix:
+    with host.postfix("") as postfix:
+
+        def is_held_at_next_try(count: int) -> bool:
+            postfix.flush()
+            return postfix.log().count("held as") == count
 
         def wait_until_held(count: int) -> None:
-            eventually(lambda: postfix.log().count("held as") == count, READY_SECONDS, "the message is held")
+            eventually(lambda: is_held_at_next_try(count), READY_SECONDS, "the message is held")
 
         def refuse_then_discard(subject: str, kilobytes: int) -> None:
             deferred = postfix.log().count("status=deferred")

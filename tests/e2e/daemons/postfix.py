@@ -217,6 +217,11 @@ class Postfix:
         eventually(lambda: self.log().count(RELOADED) > earlier, what="Postfix has reloaded")
         eventually(lambda: not any(each.is_running() for each in former), what="its former SMTP servers have ended")
 
+    def flush(self) -> None:
+        """Have it try all deferred mail now. `postqueue -f` sends the same request, but needs a service `pickup`."""
+        done = self._hosts.run(self._number, "postkick", "-c", str(self.configuration), "public", "qmgr", "FADI")
+        assert done.returncode == 0, done.stderr
+
     def change(self, setting: str) -> None:
         """Put a line into main.cf, and reload."""
         done = self._hosts.run(self._number, "postconf", "-c", str(self.configuration), "-e", setting)
