@@ -35,7 +35,7 @@ def marked(subject: str, kilobytes: int) -> str:
 
 def test_waiting_mail_is_held_after_a_discard_at_either_limit(site: tuple[MailHost, RaftNode]) -> None:
     host, node = site
-    with host.postfix("") as postfix:
+    with host.postfix(master="pickup unix n - n 60 1 pickup\n") as postfix:
 
         def is_held_at_next_try(count: int) -> bool:
             postfix.flush()

@@ -218,8 +218,8 @@ class Postfix:
         eventually(lambda: not any(each.is_running() for each in former), what="its former SMTP servers have ended")
 
     def flush(self) -> None:
-        """Have it try all deferred mail now. `postqueue -f` sends the same request, but needs a service `pickup`."""
-        done = self._hosts.run(self._number, "postkick", "-c", str(self.configuration), "public", "qmgr", "FADI")
+        """Have it try all deferred mail now. Its master.cf needs the service `pickup` for that."""
+        done = self._hosts.run(self._number, "postqueue", "-c", str(self.configuration), "-f")
         assert done.returncode == 0, done.stderr
 
     def change(self, setting: str) -> None:
