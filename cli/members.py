@@ -22,10 +22,13 @@ from raftcluster.cli.common import (
 @click.command(cls=Command)
 @click.argument("name")
 @invitation_options
+@click.option("--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes.")
 @reason_option
-def invite(name: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
+def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
     """Create a token with which the host NAME can join once. Only the token goes to standard output; keep it secret."""
-    invited = control().members.invite(name, ttl, addresses=addresses, reason=reason, author=author())
+    invited = control().members.invite(
+        name, ttl, addresses=addresses, observer=observer, reason=reason, author=author()
+    )
     output.result(invited, _show_invitation)
 
 
@@ -96,6 +99,20 @@ def rename(old: str, new: str, reason: str) -> None:
     """Give the member OLD the name NEW. Its address and data stay. Restart it afterwards."""
     member = control().members.rename(old, new, reason=reason, author=author())
     output.result(member, f"{old} is now called {member['name']}, still at {output.address(member)}; restart it")
+
+
+@members.command()
+@click.argument("name")
+@click.argument("role", type=click.Choice(["voter", "observer"]))
+@reason_option
+def role(name: str, role: str, reason: str) -> None:
+    """Make the member NAME a voter or an observer. It keeps its data, and goes on running.
+
+    An observer has all data and takes commands, but never votes. Refused if the other voters that are up would have no
+    quorum.
+    """
+    member = control().members.set_role(name, role, reason=reason, author=author())
+    output.result(member, f"{member['name']} has the role {role}")
 
 
 @members.command()

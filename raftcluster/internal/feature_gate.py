@@ -43,6 +43,15 @@ CORE_FEATURES: Final = FeatureTable(
     {
         "raftcluster.id-per-command": ["engine rule id-per-command"],
         "raftcluster.migrations": [],  # Each migration is a feature of its own: see `migration`.
+        "raftcluster.observers": [
+            "cluster command amend-without",
+            "cluster command demoted",
+            "cluster command invite-observer",
+            "cluster command role",
+            "cluster fact demoting",
+            "cluster fact observer-tokens",
+            "cluster rule observer",
+        ],
         "raftcluster.rename-member": ["cluster command name"],
         "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
     },

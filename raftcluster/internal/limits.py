@@ -234,7 +234,11 @@ VERIFY_SECONDS: Final = 600.0
 CARRIED_BYTES: Final = FRAME_BYTES
 """A file with a request, a bundle, a tombstone or a value may be this large, because each travels in one frame."""
 VOTERS: Final = 9
-"""A cluster may have this many members."""
+"""A cluster may have this many members that are no observers."""
+OBSERVERS: Final = 41
+"""A cluster may have this many observers."""
+MEMBERS: Final = VOTERS + OBSERVERS
+"""A cluster may have this many members in all. Each has a link to every other one."""
 NAME_BYTES: Final = 253
 """A name may be as long as a DNS name."""
 HISTORY_REVISIONS: Final = 1_000

@@ -12,6 +12,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
+from typing import Literal
 
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
@@ -19,7 +20,7 @@ from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import exempt_from_once, outside_once
-from raftcluster.membership import audit_trail
+from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
 from raftcluster.membership.features import Feature, listed
 from raftcluster.membership.member_commands import ADDRESSES, RENAME_MEMBER
@@ -197,6 +198,7 @@ class Members:
         ttl_s: float = INVITE_SECONDS,
         *,
         addresses: Sequence[str] = (),
+        observer: bool = False,
         reason: str = "",
         author: str = "",
     ) -> Token:
@@ -207,6 +209,7 @@ class Members:
             ttl_s: The time in seconds for which the token is valid.
             addresses: The IP addresses that the members' firewall rules admit while the token is valid. The default is
                 the addresses to which `name` resolves.
+            observer: If true, the host joins as an observer, which has all data and never votes.
 
         Returns:
             The token. Pass `str(token)` to the host. Only the token holds its secret, and the cluster stores just the
@@ -215,6 +218,7 @@ class Members:
         Raises:
             Rejected: A member has this name (code `name-taken`), one of `addresses` is no IP address (`bad-address`),
                 or there are firewall rules and neither `addresses` nor the name gives an address (`no-address`).
+                The first observer is refused while a member is down or of an older version (`feature-missing`).
         """
         sources = self._sources(plain_name(name), addresses)
         view = read(self._host)
@@ -227,8 +231,17 @@ class Members:
                 subject=name,
                 remedy=f"choose another name; {emptied_remedy(name)}",
             )
+        if observer:
+            self.enable_feature(roles.FEATURE)
         token = Token.new(view.active.root)
-        command = ["invite", token.id, token.public_key(), plain_name(name), math.ceil(ttl_s), sources]
+        command = [
+            roles.invitation_verb(observer),
+            token.id,
+            token.public_key(),
+            plain_name(name),
+            math.ceil(ttl_s),
+            sources,
+        ]
         with exempt_from_once():  # The stored answer of an earlier attempt would be about another token.
             administer(self._host, command, author, reason)
         return token
@@ -250,6 +263,68 @@ class Members:
                     remedy="name the host's address: --address",
                 )
         return found[:ADDRESSES]
+
+    def set_role(
+        self,
+        name: str,
+        role: Literal["voter", "observer"],
+        *,
+        deadline: float = REMOVE_SECONDS,
+        reason: str = "",
+        author: str = "",
+    ) -> Member:
+        """Make a member a voter or an observer, and wait until that is done (see `membership.roles`).
+
+        The member keeps its data and goes on running. A voter that becomes an observer may be down, or be the leader.
+
+        Args:
+            name: The member.
+            role: Its new role. Nothing changes if it has that role already.
+            deadline: The longest time in seconds to wait for the change.
+
+        Returns:
+            The member with its new role.
+
+        Raises:
+            Rejected: Too few of the other voters are up (code `would-lose-quorum` or `no-quorum`), too few are left to
+                endorse the change (`endorsement-needed`), it is the last voter (`last-voter`), the observer that is to
+                vote is down (`member-down`), the cluster has as many members in that role as it may have (`full`),
+                another member is being removed or made an observer (`change-under-way`), certificates are being renewed
+                all the while (`generation-under-way`), or a member does not support observers (`feature-missing`).
+            Unavailable: The change is not done within `deadline`. It is decided then, and the leader goes on with it.
+                Asking for the former role takes it back.
+        """
+        if role not in roles.ROLES:
+            raise rejected("bad-role", f"{role!r:.80} is no role", subject="role", remedy="say voter or observer")
+        member = self.get(name)
+        end = time.monotonic() + deadline
+        if member.role != role and (role == "observer" or roles.FEATURE in read(self._host).enabled):
+            self._begin_change_of_role(member, role, end, author, reason)
+        if not _wait(lambda: self.get(member.node_id).role == role, end - time.monotonic()):
+            raise Unavailable(
+                f"{member.name} is getting the role {role}, and that is not done within {deadline:g} s",
+                subject=member.name,
+                remedy="it goes on by itself; see the alarms in `raftcluster status`",
+            )
+        return self.get(member.node_id)
+
+    aset_role = twin(set_role)
+
+    def _begin_change_of_role(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
+        """Check and propose the change. A pending generation is waited for until the monotonic time `end`."""
+        while True:
+            if self._quorum is not None:
+                roles.check_change(read(self._host), self._quorum(), member, role)
+            self.enable_feature(roles.FEATURE)
+            try:
+                with exempt_from_once():  # The stored answer of an earlier attempt would be its refusal.
+                    administer(self._host, ["role", member.node_id, role], author, reason)
+                return
+            except Rejected as error:
+                if error.code != "generation-under-way" or time.monotonic() >= end:
+                    raise
+            threading.Event().wait(LOOK_SECONDS)
+            _wait(lambda: read(self._host).pending is None, end - time.monotonic())
 
     def remove(self, name: str, *, wait_s: float = REMOVE_SECONDS, reason: str = "", author: str = "") -> Member:
         """Remove a member from the cluster, and wait until that is done (see `membership.removal`).
@@ -307,7 +382,7 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Token:
-        """Remove a member and invite a host in its place.
+        """Remove a member and invite a host in its place. If the member is an observer, the host becomes one.
 
         If the invitation fails after the member was removed, call `invite` to repeat it.
 
@@ -330,9 +405,9 @@ class Members:
         if plain_name(new) != self.get(old).name and read(self._host).named(plain_name(new)) is not None:
             raise rejected("name-taken", f"{new} is a member already", subject=new, remedy="choose another name")
         self._sources(plain_name(new), addresses)
-        self.remove(old, wait_s=wait_s, reason=reason, author=author)
+        observer = self.remove(old, wait_s=wait_s, reason=reason, author=author).role == "observer"
         _wait(lambda: (view := read(self._host)).pending is None and not view.certified_removed(), wait_s)
-        return self.invite(new, ttl_s, addresses=addresses, reason=reason, author=author)
+        return self.invite(new, ttl_s, addresses=addresses, observer=observer, reason=reason, author=author)
 
     areplace = twin(replace)
 

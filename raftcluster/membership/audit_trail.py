@@ -169,6 +169,8 @@ ACTIONS: Final[Mapping[str, Callable[[ClusterTables, list[Any], Value], tuple[st
     "restored": lambda tables, given, result: ("restore", f"cluster {given[0]} at entry {given[1]}"),
     "recovered": lambda tables, given, result: ("recover", f"cluster {given[0]} at entry {given[1]}"),
     "invite": lambda tables, given, result: ("invite", _token(tables, given[0])),
+    "invite-observer": lambda tables, given, result: ("invite", f"{_token(tables, given[0])} as an observer"),
+    "role": lambda tables, given, result: ("role", f"{_member(tables, given[0])} to {given[1]}") if result else None,
     "revoke": lambda tables, given, result: ("revoke", _token(tables, given[0])),
     "begin": lambda tables, given, result: ("join", f"{given[1][1]} (token {given[1][7]})"),
     "return": lambda tables, given, result: ("return", _member(tables, given[1])),

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.membership import destruction, promotion, removal
+from raftcluster.membership import destruction, promotion, removal, roles
 from raftcluster.membership.actions import (
     Action,
     Alarm,
@@ -227,7 +227,7 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
         if promotion.wanted_voters(known, view.live().values()) != known:
             actions.append(ProposeAmendment())
     if not local.changing:
-        actions += [*promotion.decide(view, local), *removal.decide(view, local)]
+        actions += [*(promotion.decide(view, local) or roles.decide(view, local)), *removal.decide(view, local)]
     return actions
 
 

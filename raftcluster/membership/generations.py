@@ -144,11 +144,14 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
         )
     tables.check_name_free(name)
     tables.check_address_free(host, port, node_id)
-    if len(tables.live_members()) >= limits.VOTERS:
+    observer = token_id in tables.observer_tokens()
+    if observer:
+        tables.check_room_for_observer(name)
+    if not observer and len(tables.live_members()) - len(tables.observers()) >= limits.VOTERS:
         raise rejected("full", f"a cluster has at most {limits.VOTERS} members", subject=name)
     number = _admit(tables, time, txid, node_id, token_id, request)
     tables.put_invitation(replace(token, used_by=request_hash))
-    tables.put_member(Member(node_id, name, host, port, "learner", [], 0, product, time))
+    tables.put_member(Member(node_id, name, host, port, "observer" if observer else "learner", [], 0, product, time))
     return number
 
 

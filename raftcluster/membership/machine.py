@@ -28,7 +28,16 @@ from typing import Final
 from raftcluster.codec import Value, unpack
 from raftcluster.internal.feature_gate import CORE_FEATURES, GatedMachine
 from raftcluster.machine import Tables
-from raftcluster.membership import audit_trail, destruction, generations, member_commands, product, promotion, removal
+from raftcluster.membership import (
+    audit_trail,
+    destruction,
+    generations,
+    member_commands,
+    product,
+    promotion,
+    removal,
+    roles,
+)
 from raftcluster.membership.audit_trail import AUDIT, COUNT, MembershipChange
 from raftcluster.membership.features import checked
 from raftcluster.membership.manifests import ManifestLink
@@ -44,10 +53,12 @@ from raftcluster.membership.records import (
 )
 from raftcluster.membership.tables import (
     CHAIN,
+    DEMOTING,
     FACTS,
     FORMER_PRODUCT,
     GENERATION,
     MEMBERS,
+    OBSERVER_TOKENS,
     TOKENS,
     Commands,
     WritableClusterTables,
@@ -60,6 +71,7 @@ COMMANDS: Final[Commands] = {
     **product.COMMANDS,
     **promotion.COMMANDS,
     **removal.COMMANDS,
+    **roles.COMMANDS,
     **destruction.COMMANDS,
 }
 
@@ -145,5 +157,7 @@ _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     b"enabled": lambda value: _is_features(unpack(value)),
     b"features": lambda value: all(map(_is_features, dict(unpack(value)).values())),
     b"leaving": lambda value: type(unpack(value)) is str,
+    DEMOTING: lambda value: type(unpack(value)) is str,
+    OBSERVER_TOKENS: lambda value: all(type(each) is str for each in unpack(value)),
     FORMER_PRODUCT: lambda value: type(unpack(value)) is str,
 }

@@ -30,7 +30,7 @@ KEPT_MS: Final = 86_400_000
 request."""
 
 
-def _invite(
+def store_invitation(
     tables: WritableClusterTables,
     time: int,
     token_id: str,
@@ -127,7 +127,7 @@ def _transfer(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 
 COMMANDS: Commands = {
-    "invite": (_invite, (str, bytes, str, int, list)),
+    "invite": (store_invitation, (str, bytes, str, int, list)),
     "revoke": (_revoke, (str,)),
     "address": (_address, (str, str, int)),
     "name": (_name, (str, str)),

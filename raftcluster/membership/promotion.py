@@ -41,6 +41,8 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     is_behind = any(
         each.node_id in {*local.voters} - {*known} and not each.asleep_since for each in view.live().values()
     )
+    if view.demoting in known and view.demoting not in local.voters:
+        is_behind = True
     actions: list[Action] = []
     for each in view.live().values():
         node_id = each.node_id
@@ -49,7 +51,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
         if each.asleep_since or (coming and node_id in coming.excluded):
             if node_id in local.voters:  # it cannot link: its vote would only count as missing
                 actions.append(RemoveVoter(node_id))
-        elif not each.generation or (coming and node_id in coming.joiners):
+        elif not each.generation or (coming and node_id in coming.joiners) or node_id == view.demoting:
             continue
         elif node_id in local.voters:
             if not coming or coming.phase != "trust":  # the voters stay those that the pending manifest names
@@ -68,6 +70,8 @@ def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
     member = tables.check_member(node_id)
     if member.generation == 0:
         raise rejected("no-certificate", f"{member.name} has no certificate yet", subject=member.name)
+    if member.role == "observer" or node_id == tables.demoting():
+        raise rejected("out-of-order", f"{member.name} is not to vote", subject=member.name)
     coming = tables.pending()
     if member.role != "voter" and coming is not None and coming.phase == "trust":  # its manifest names the voters
         raise rejected("generation-under-way", f"generation {coming.number} is being endorsed", subject=member.name)
@@ -77,12 +81,12 @@ def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) -> Value:
     """Begin an amendment. Returns its number, or None when the chain names the right voters."""
-    known, current = tables.chain_voters(), tables.active()
+    known = tables.chain_voters()
+    if candidate and (candidate in tables.observers() or candidate == tables.demoting()):
+        raise rejected("out-of-order", f"{candidate} is not to vote", subject=candidate)
     if candidate and len(known) % 2:
         raise rejected("out-of-order", f"{candidate} must vote before the chain of {len(known)} voters names it")
     wanted = wanted_voters(known, tables.live_members(), candidate)
-    newest = tables.head()
-    assert current is not None and newest is not None, "there was a genesis"
     if tables.pending() is not None:
         raise rejected("generation-under-way", "a generation is under way: it brings the voters up to date")
     if wanted == known:
@@ -90,6 +94,14 @@ def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) 
     under_way = tables.amendment()
     if under_way is not None and sorted(under_way.voters) == sorted(wanted):
         return under_way.sequence
+    return start_amendment(tables, txid, wanted)
+
+
+def start_amendment(tables: WritableClusterTables, txid: str, wanted: dict[str, bytes]) -> int:
+    """Begin an amendment that names the `wanted` voters, in place of any that is under way. Returns its number."""
+    current = tables.active()
+    newest = tables.head()
+    assert current is not None and newest is not None, "there was a genesis"
     sequence = tables.read_number("sequence") + 1
     cluster_id = newest.content().cluster_id
     manifest = Manifest(MANIFEST, cluster_id, current.number, sequence, txid, newest.digest, wanted)

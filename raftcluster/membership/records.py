@@ -9,7 +9,8 @@ from typing import ClassVar, Final, Literal, Self
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected
 
-Role = Literal["learner", "voter", "removed"]
+Role = Literal["learner", "voter", "observer", "removed"]
+"""A learner is on its way to a vote, or from one. An observer never votes: see `roles`."""
 Phase = Literal["collect", "trust", "switch", "active", "retired", "aborted"]
 """collect: members send certificate requests; trust: it is minted, and members come to trust it; switch: members
 present it; active: in force; retired: replaced, only its root is kept; aborted: ended before it was minted."""

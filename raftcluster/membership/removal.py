@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from raftcluster.codec import Value, pack
+from raftcluster.errors import Rejected
 from raftcluster.membership.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.generations import (
     advance,
@@ -122,8 +123,20 @@ def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
             subject=name,
             remedy="try again when it is done; see `raftcluster members`",
         )
+    if tables.demoting() not in ("", node_id) and member.role != "observer":
+        raise change_under_way(tables.check_member(tables.demoting()))
     tables.put(FACTS, b"leaving", pack(node_id))
     return None
+
+
+def change_under_way(member: Member) -> Rejected:
+    """Return the error for a change of members that has to wait until this member has lost its vote."""
+    return rejected(
+        "change-under-way",
+        f"{member.name} is being removed or made an observer: one change of members at a time",
+        subject=member.name,
+        remedy="try again when it is done; see `raftcluster members`",
+    )
 
 
 def _removed(tables: WritableClusterTables, time: int, node_id: str) -> Value:

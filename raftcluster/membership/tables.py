@@ -32,6 +32,10 @@ FACTS: Final = "facts"
 CHAIN: Final = "chain"
 FORMER_PRODUCT: Final = b"former-product"
 """Key in `facts`."""
+DEMOTING: Final = b"demoting"
+"""This key in `facts` has the id of the member that is being made an observer."""
+OBSERVER_TOKENS: Final = b"observer-tokens"
+"""This key in `facts` has the ids of the tokens with which hosts join as observers."""
 
 INVITATIONS: Final = 256
 """Tokens that are remembered, used and expired ones included: bounds the scan that an invitation makes."""
@@ -83,13 +87,29 @@ class ClusterTables:
         member = self._read(MEMBERS, node_id.encode(), Member) if node_id else None
         return "" if member is None or member.role == "removed" else node_id
 
+    def demoting(self) -> str:
+        """Return the node id of the member that is being made an observer, or "" if there is none."""
+        row = self.get(FACTS, DEMOTING)
+        node_id = "" if row is None else str(unpack(row))
+        member = self._read(MEMBERS, node_id.encode(), Member) if node_id else None
+        return "" if member is None or member.role == "removed" else node_id
+
+    def observer_tokens(self) -> list[str]:
+        """Return the ids of the tokens with which hosts join as observers."""
+        row = self.get(FACTS, OBSERVER_TOKENS)
+        return [] if row is None else list(unpack(row))
+
+    def observers(self) -> set[str]:
+        """Return the node ids of the observers."""
+        return {each.node_id for each in self.members().values() if each.role == "observer"}
+
     def members(self) -> dict[str, Member]:
         """All members by node id, removed ones included."""
-        rows = self.scan(MEMBERS, limit=REMOVED + limits.VOTERS + 1)
+        rows = self.scan(MEMBERS, limit=REMOVED + limits.VOTERS + limits.OBSERVERS + 1)
         return {member.node_id: member for member in (Member.unpack(value) for _, value in rows)}
 
     def live_members(self) -> list[Member]:
-        """Learners and voters, in the order of their ids."""
+        """Learners, voters and observers, in the order of their ids."""
         return [member for member in self.members().values() if member.role != "removed"]
 
     def invitations(self) -> list[Invitation]:
@@ -163,6 +183,26 @@ class ClusterTables:
         """Raise `Rejected` when another member has this address."""
         if any((each.host, each.port) == (host, port) for each in self.live_members() if each.node_id != node_id):
             raise rejected("address-taken", f"a member is at {host}:{port} already", subject=f"{host}:{port}")
+
+    def check_room_for_voter(self, name: str) -> None:
+        """Raise `Rejected` when the cluster has as many voters and learners as it may have."""
+        if sum(each.role != "observer" for each in self.live_members()) >= limits.VOTERS:
+            raise rejected(
+                "full",
+                f"a cluster has at most {limits.VOTERS} voters",
+                subject=name,
+                remedy="make another one an observer first: raftcluster members role NAME observer",
+            )
+
+    def check_room_for_observer(self, name: str) -> None:
+        """Raise `Rejected` when the cluster has as many observers as it may have."""
+        if len(self.observers()) + bool(self.demoting()) >= limits.OBSERVERS:
+            raise rejected(
+                "full",
+                f"a cluster has at most {limits.OBSERVERS} observers",
+                subject=name,
+                remedy="remove one first",
+            )
 
     def check_member(self, node_id: str) -> Member:
         """The live member with this id. Raises `Rejected` when there is none."""
@@ -241,6 +281,8 @@ class ClusterView:
     """Open invitations while joiners are collected: these hosts may join with the same generation."""
     products: Sequence[str] = ()
     """The names that the product may have while it is being renamed."""
+    demoting: str = ""
+    """This is the node id of the member that is being made an observer, or "" if there is none."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -268,11 +310,16 @@ class ClusterView:
             cluster.enabled(),
             invited,
             cluster.product_names(),
+            cluster.demoting(),
         )
 
     def live(self) -> dict[str, Member]:
         """The members that are not removed."""
         return {node_id: member for node_id, member in self.members.items() if member.role != "removed"}
+
+    def observers(self) -> set[str]:
+        """Return the node ids of the observers."""
+        return {node_id for node_id, member in self.members.items() if member.role == "observer"}
 
     def certified_removed(self) -> list[str]:
         """Names of removed members that still have a certificate of the generation in force."""

@@ -99,7 +99,14 @@ class RemoteMembers(ApiPart):
 
     @CALLS.declared("members.invite", _invite)
     def invite(
-        self, name: str, ttl_s: float = HOUR, addresses: Sequence[str] = (), *, reason: str = "", author: str = ""
+        self,
+        name: str,
+        ttl_s: float = HOUR,
+        addresses: Sequence[str] = (),
+        *,
+        observer: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> Value:
         """Invite a host to join the cluster.
 
@@ -108,6 +115,7 @@ class RemoteMembers(ApiPart):
             ttl_s: The seconds for which the invitation is valid.
             addresses: The members' firewalls admit these meanwhile. By default they are those to which the name
                 resolves.
+            observer: If true, the host joins as an observer, which has all data and never votes.
             reason, author: These are kept in the audit trail.
 
         Returns:
@@ -134,6 +142,10 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.move")
     def move(self, name: str, host: str, port: int, *, reason: str = "", author: str = "") -> Value:
         """Change a member's address."""
+
+    @CALLS.declared("members.set_role")
+    def set_role(self, name: str, role: str, *, reason: str = "", author: str = "") -> Value:
+        """Make a member a `voter` or an `observer`, wait until that is done, and return its record."""
 
     @CALLS.declared("members.rename")
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Value:

@@ -25,6 +25,7 @@ from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.records import Invitation, Member, differences, rejected
+from raftcluster.membership.roles import invitation_verb
 from raftcluster.membership.tables import ClusterTables, ClusterView, expect
 from raftcluster.transport.certificates import (
     certificate_hash,
@@ -254,7 +255,8 @@ class Admission:
         reason = asked.get("reason", REJOIN_REASON)
         origin = peer_host(stream)
         self._remove(member, proven, reason)
-        invite = ["invite", asked["token"], token_key, member.name, int(INVITE_SECONDS), [origin]]
+        verb = invitation_verb(member.role == "observer" or member.node_id == view.demoting)
+        invite = [verb, asked["token"], token_key, member.name, int(INVITE_SECONDS), [origin]]
         end = time.monotonic() + limits.JOIN_SECONDS
         while self._invitation(asked["token"]) is None and time.monotonic() < end:  # also if the host is gone
             try:

@@ -1,0 +1,187 @@
+"""Observers, which are members that never vote, and the change of a member between voter and observer.
+
+An observer is a voter neither of the engine nor in the chain of manifests, so no majority counts it. A host that joins
+with a token of `invite-observer` is one from the start. An observer that is to vote becomes a learner, and `promotion`
+does the rest. A voter that is to be an observer is *demoted*, which is a promotion backwards:
+
+    `Members.set_role`       checks that the others can decide and endorse without the member, and proposes `role`
+    `role`                   makes the member a learner that is not promoted, and notes it as the one being demoted
+    `decide`, on the leader  takes its vote in the engine (`RemoveVoter`), and in the chain (`amend-without`)
+    `demoted`                makes it an observer, when it has neither
+
+A cluster that can decide must always be able to endorse. So when the number of voters becomes odd, the chain loses the
+member first, and when it becomes even, the engine does.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from raftcluster.codec import Value, pack
+from raftcluster.errors import Rejected
+from raftcluster.membership.actions import Action, NodeState, Propose, RemoveVoter
+from raftcluster.membership.generations import busy, endorsement_needed
+from raftcluster.membership.manifests import is_endorsed
+from raftcluster.membership.member_commands import store_invitation
+from raftcluster.membership.promotion import start_amendment
+from raftcluster.membership.records import Member, rejected
+from raftcluster.membership.removal import DOWN_REMEDY, Quorum, change_under_way
+from raftcluster.membership.tables import (
+    DEMOTING,
+    FACTS,
+    OBSERVER_TOKENS,
+    ClusterTables,
+    ClusterView,
+    Commands,
+    WritableClusterTables,
+)
+
+FEATURE: Final = "raftcluster.observers"
+"""The feature of all commands of this module."""
+ROLES: Final = ("voter", "observer")
+"""The roles that an operator can ask for."""
+
+
+def invitation_verb(observer: bool) -> str:
+    """Return the verb of the command that invites an observer, or a voter. Both have the same arguments."""
+    return "invite-observer" if observer else "invite"
+
+
+def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -> None:
+    """Raise `Rejected` if too few members are up, as this node sees it, to give `member` this role."""
+    if role == "voter":
+        if member.role == "observer" and member.node_id not in quorum.up:
+            raise rejected(
+                "member-down", f"{member.name} is down, and could not vote", subject=member.name, remedy="start it"
+            )
+        return
+    if quorum.voters == {member.node_id}:
+        raise _last_voter(member)
+    names = {each.node_id: each.name for each in view.members.values()}
+    quorum.check_removal(member.node_id, names)
+    named = view.head.content().voters if view.head is not None else {}
+    if member.node_id in named and not is_endorsed(named, sorted(quorum.up)):
+        down = ", ".join(sorted(names.get(each, each) for each in named if each not in quorum.up))
+        raise rejected(
+            "endorsement-needed",
+            f"too few voters are up to endorse that {member.name} becomes an observer; down: {down}",
+            subject=member.name,
+            remedy=DOWN_REMEDY,
+        )
+
+
+def _last_voter(member: Member) -> Rejected:
+    remedy = "make another member a voter first"
+    return rejected("last-voter", f"{member.name} is the only voter", subject=member.name, remedy=remedy)
+
+
+def _invite_observer(
+    tables: WritableClusterTables,
+    time: int,
+    token_id: str,
+    public_key: bytes,
+    name: str,
+    life_s: int,
+    addresses: list[Value],
+) -> Value:
+    """Store the public half of a token with which a host joins as an observer. Returns its expiry in cluster time."""
+    expires = store_invitation(tables, time, token_id, public_key, name, life_s, addresses)
+    remembered = {each for each in tables.observer_tokens() if tables.invitation(each) is not None}
+    tables.put(FACTS, OBSERVER_TOKENS, pack(sorted({*remembered, token_id})))
+    return expires
+
+
+def _role(tables: WritableClusterTables, time: int, node_id: str, role: str) -> Value:
+    """Begin to give a member another role. Returns False if it has that role already, or is on its way to it."""
+    member = tables.check_member(node_id)
+    if role not in ROLES:
+        raise rejected("bad-role", f"{role[:80]!a} is no role", subject=member.name, remedy="say voter or observer")
+    is_demoted = tables.demoting() == node_id
+    if (role == "observer") == (member.role == "observer" or is_demoted):
+        return False
+    if role == "observer":
+        _begin_demotion(tables, member)
+    elif is_demoted:
+        tables.delete(FACTS, DEMOTING)
+        tables.delete(FACTS, b"amendment")
+    else:
+        tables.check_room_for_voter(member.name)
+        tables.put_member(replace(member, role="learner"))
+    return True
+
+
+def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
+    """Note that a member is to lose its vote. One at a time, so that two changes cannot add up to a lost quorum."""
+    if other := tables.removing() or tables.demoting():
+        raise change_under_way(tables.check_member(other))
+    if not any(each.role == "voter" for each in tables.live_members() if each.node_id != member.node_id):
+        raise _last_voter(member)
+    if (coming := tables.pending()) is not None:
+        raise busy(coming)
+    tables.check_room_for_observer(member.name)
+    _chain_without(tables, member.node_id)
+    tables.put_member(replace(member, role="learner"))
+    tables.put(FACTS, DEMOTING, pack(member.node_id))
+    tables.delete(FACTS, b"amendment")  # It may be about to name this member.
+
+
+def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
+    """Return the chain's voters without this one. Raises `Rejected` if too few of them are awake to endorse."""
+    rest = {each: pin for each, pin in tables.chain_voters().items() if each != node_id}
+    live = [each for each in tables.live_members() if each.node_id in rest]
+    if not is_endorsed(rest, [each.node_id for each in live if not each.asleep_since]):
+        raise endorsement_needed([each for each in live if each.asleep_since])
+    return rest
+
+
+def _check_demoting(tables: ClusterTables, node_id: str) -> Member:
+    """Return the member, if it is being demoted and no generation is pending. Raises `Rejected` otherwise."""
+    if not node_id or tables.demoting() != node_id:
+        raise rejected("out-of-order", f"{node_id} is not being made an observer", subject=node_id)
+    if (coming := tables.pending()) is not None:
+        raise busy(coming)
+    return tables.check_member(node_id)
+
+
+def _amend_without(tables: WritableClusterTables, time: int, node_id: str) -> Value:
+    """Begin an amendment that takes the demoted member out of the chain. Returns its number, or None for no change."""
+    _check_demoting(tables, node_id)
+    if node_id not in tables.chain_voters() or tables.amendment() is not None:
+        return None
+    return start_amendment(tables, f"demote {node_id}", _chain_without(tables, node_id))
+
+
+def _demoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
+    """Make the demoted member an observer. The leader has seen that it is no voter of the engine."""
+    member = _check_demoting(tables, node_id)
+    if node_id in tables.chain_voters():
+        raise rejected("out-of-order", f"the chain still names {member.name} as a voter", subject=member.name)
+    tables.put_member(replace(member, role="observer"))
+    tables.delete(FACTS, DEMOTING)
+    return None
+
+
+COMMANDS: Commands = {
+    "invite-observer": (_invite_observer, (str, bytes, str, int, list)),
+    "role": (_role, (str, str)),
+    "amend-without": (_amend_without, (str,)),
+    "demoted": (_demoted, (str,)),
+}
+
+
+def decide(view: ClusterView, local: NodeState) -> list[Action]:
+    """Return the leader's next actions for a demotion. It is called while no change of the voters is uncommitted."""
+    # A leader whose tables were behind may have given a vote to a learner that was an observer by then.
+    if voting := sorted(view.observers() & set(local.voters)):
+        return [RemoveVoter(voting[0])]
+    node_id = view.demoting
+    if not node_id or view.head is None:
+        return []
+    named = view.head.content().voters
+    is_chain_first = node_id in named and len(named) % 2 == 0
+    if node_id in local.voters and not is_chain_first:
+        return [RemoveVoter(node_id)]
+    if view.pending is not None or view.amendment is not None:
+        return []
+    return [Propose(["amend-without" if node_id in named else "demoted", node_id])]
