@@ -53,6 +53,8 @@ class NodeState:
     """True if a change of the voters is not committed yet: another leader may not have it."""
     caught_up: Collection[str] = ()
     """Learners that have all but the newest entries."""
+    spare: bytes = b""
+    """This is the certificate request for this node's spare key, if it has one that no certificate has used yet."""
     signed: bool = False
     """True if this node's signature of the tombstone is committed."""
     endorsed: bool = False
@@ -95,6 +97,10 @@ class RequestCertificate(Action):
     """Create this node's key for a generation, unless it exists, and propose the certificate request."""
 
     number: int
+
+
+class RequestStanding(Action):
+    """Create this observer's spare key, unless it has an unused one, and propose it as its standing request."""
 
 
 @dataclass(frozen=True, slots=True)

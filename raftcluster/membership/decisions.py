@@ -16,10 +16,12 @@ crash the same comparison finds what is left to do.
 2. A report follows only after its subject is durable on this node.
 3. A key is deleted only when the tables show that no node needs it, and never one newer than the tables.
 4. A removed member loses its vote first; see `removal`.
+5. An observer stores, trusts and presents a generation like any node, but neither requests nor reports; see `roles`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from raftcluster.membership import destruction, promotion, removal, roles
@@ -37,6 +39,7 @@ from raftcluster.membership.actions import (
     Renew,
     RequestCertificate,
     RequestReadmission,
+    RequestStanding,
     StopRemoved,
     StoreGeneration,
     TransferLeadership,
@@ -45,7 +48,7 @@ from raftcluster.membership.actions import (
 )
 from raftcluster.membership.features import reportable
 from raftcluster.membership.generations import COLLECT_MS, RETIRE_MS, SWITCH_MS, TRUST_MS
-from raftcluster.membership.manifests import is_endorsed
+from raftcluster.membership.manifests import is_endorsed, majority
 from raftcluster.membership.records import Generation, Member, product_name
 from raftcluster.membership.tables import ClusterView
 
@@ -122,6 +125,15 @@ def peers(view: ClusterView, node_id: str) -> dict[str, Member]:
     return {each.node_id: each for each in view.live().values() if each.pins and each.node_id != node_id}
 
 
+def has_majority(view: ClusterView, known: Collection[str], linked: Collection[str]) -> bool:
+    """Return True if the `linked` members are a majority of the `known` ones. Both include this node.
+
+    Observers are left out of both: a node is neither isolated because they are down, nor in touch because they are up.
+    """
+    observers = view.observers()
+    return len(set(linked) - observers) >= majority(len(set(known) - observers))
+
+
 def _check_links(local: NodeState) -> list[Action]:
     actions: list[Action] = []
     if local.isolated_s >= ISOLATED_ALARM_SECONDS:
@@ -150,7 +162,8 @@ def _report(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
 def _certificates(view: ClusterView, active: Generation, me: Member, local: NodeState) -> list[Action]:
     coming = view.pending
     actions: list[Action] = []
-    if coming is not None and coming.phase == "collect" and coming.number not in local.stored:
+    is_observer = me.role == "observer"
+    if coming is not None and coming.phase == "collect" and coming.number not in local.stored and not is_observer:
         request = local.requests.get(coming.number)
         if me.node_id in coming.members and (request is None or coming.requests.get(me.node_id) != request):
             actions.append(RequestCertificate(coming.number))
@@ -160,7 +173,7 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
         if certificate is None and each is coming and each.number not in local.rooted:
             actions.append(StoreGeneration(each.number, each.root, None))
         elif certificate is not None and each.number not in local.stored:
-            if each.number in local.requests:
+            if each.number in local.requests or me.node_id in view.standing:
                 actions.append(StoreGeneration(each.number, each.root, certificate))
             else:
                 text = f"the key of generation {each.number} is not on this node's disk: join again"
@@ -171,9 +184,11 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
     if (use.present, set(use.trust)) != (local.presented, set(local.trusted)):
         return [*actions, use]
     if coming is not None and coming.number in local.trusted:
-        actions += _report_generation(coming, local)
+        actions += _relink(view, coming, local) if is_observer else _report_generation(view, coming, local)
     elif me.asleep_since and coming is None:
         actions.append(Propose(["awake", me.node_id]))
+    if is_observer and coming is None and view.standing.get(me.node_id) != local.spare:
+        actions.append(RequestStanding())
     if view.amendment is not None and view.head is not None and me.node_id not in view.amendment.endorsements:
         if me.node_id in view.head.content().voters:
             actions.append(EndorseAmendment(view.amendment.sequence))
@@ -192,27 +207,32 @@ def _use(view: ClusterView, active: Generation, local: NodeState) -> UseGenerati
         return UseGenerations(active.number, trust)
     if local.node_id in coming.switched:
         return UseGenerations(coming.number, trust)
-    others = set(coming.members) - {local.node_id}
+    others = view.awaited() - {local.node_id}
     # Followers switch first, the leader last. A node that has switched does not go back when it is elected meanwhile.
     late = view.time - coming.switching >= SWITCH_MS
     turn = not local.leader or others <= set(coming.switched) or local.presented == coming.number or late
     return UseGenerations(coming.number if coming.phase == "switch" and turn else active.number, trust)
 
 
-def _report_generation(coming: Generation, local: NodeState) -> list[Action]:
+def _report_generation(view: ClusterView, coming: Generation, local: NodeState) -> list[Action]:
     me = local.node_id
     if coming.phase == "trust" and me not in coming.trusted and me not in coming.endorsements:
         return [TrustGeneration(coming.number)] if me in coming.certificates or me in coming.leaving else []
     if coming.phase == "switch" and me not in coming.trusted and me in coming.certificates:
         return [TrustGeneration(coming.number)]
-    if local.presented == coming.number:
-        # An excluded member may hang, so a link to it is not waited for.
-        part = {*coming.holders(), *coming.leaving}
-        if old := sorted(peer for peer, shown in local.links.items() if shown != coming.number and peer in part):
-            return [Relink(tuple(old))]
-        if coming.phase == "switch" and me not in coming.switched:
-            return [Propose(["switched", coming.number, me])]
+    if relink := _relink(view, coming, local):
+        return relink
+    if local.presented == coming.number and coming.phase == "switch" and me not in coming.switched:
+        return [Propose(["switched", coming.number, me])]
     return []
+
+
+def _relink(view: ClusterView, coming: Generation, local: NodeState) -> list[Action]:
+    """Replace the links on which this node does not show the pending generation, once it presents that."""
+    # An excluded member or an observer may hang, so a link to it is not waited for.
+    part = {*coming.holders(), *coming.leaving} - view.observers()
+    old = sorted(peer for peer, shown in local.links.items() if shown != coming.number and peer in part)
+    return [Relink(tuple(old))] if old and local.presented == coming.number else []
 
 
 def _lead(view: ClusterView, local: NodeState) -> list[Action]:
@@ -252,9 +272,9 @@ def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Ac
             text = f"generation {coming.number} waits for a majority of endorsements; missing: {', '.join(missing)}"
             text += ". Start them; if they are gone for good: raftcluster recover"
             return [Alarm("endorsements", text)] if late else []
-        return [Propose(["switch", coming.number])] if late or set(coming.members) <= set(coming.trusted) else []
+        return [Propose(["switch", coming.number])] if late or view.awaited() <= set(coming.trusted) else []
     late = view.time - coming.switching >= RETIRE_MS
     voters_now = [each.node_id for each in view.live().values() if each.role == "voter"]
-    if set(coming.members) <= set(coming.switched) or (late and is_endorsed(voters_now, coming.switched)):
+    if view.awaited() <= set(coming.switched) or (late and is_endorsed(voters_now, coming.switched)):
         return [Propose(["retire", coming.number])]
     return []

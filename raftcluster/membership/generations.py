@@ -152,6 +152,8 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
     number = _admit(tables, time, txid, node_id, token_id, request)
     tables.put_invitation(replace(token, used_by=request_hash))
     tables.put_member(Member(node_id, name, host, port, "observer" if observer else "learner", [], 0, product, time))
+    if observer:
+        tables.put_standing(node_id, request)
     return number
 
 
@@ -162,10 +164,11 @@ def _admit(tables: WritableClusterTables, time: int, txid: str, node_id: str, to
         current = start_generation(tables, time, txid, patient=True)
     elif current.phase != "collect":
         raise busy(current)
+    members = [each for each in current.members if each != node_id]  # An observer takes part even while it is asleep.
     excluded = [each for each in current.excluded if each != node_id]
     joiners = _sorted({**current.joiners, node_id: token_id})
     requests = _sorted({**current.requests, node_id: request})
-    tables.put_generation(replace(current, joiners=joiners, excluded=excluded, requests=requests))
+    tables.put_generation(replace(current, members=members, joiners=joiners, excluded=excluded, requests=requests))
     return current.number
 
 
@@ -191,6 +194,8 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
     if not 1 <= len(request) <= REQUEST_BYTES:
         raise rejected("malformed", "malformed certificate request", subject=node_id)
     current = tables.pending()
+    if member.role == "observer":
+        tables.put_standing(node_id, request)  # It will delete its older keys.
     if current is not None and node_id in current.joiners:
         if current.phase == "collect" and current.requests.get(node_id) != request:
             tables.put_generation(replace(current, requests=_sorted({**current.requests, node_id: request})))
@@ -234,13 +239,14 @@ def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[
 
 
 def start_generation(tables: WritableClusterTables, time: int, txid: str, *, patient: bool) -> Generation:
-    """Begin a generation of all members with a certificate that are awake. Its numbers are taken, but the caller stores
-    it.
+    """Begin a generation of all members with a certificate that are awake, and of the observers with a standing
+    request. Its numbers are taken, but the caller stores it.
 
     Raises `Rejected` when these members are too few to endorse it, since it would wait forever.
     """
     number, sequence, before = tables.read_number("last") + 1, tables.read_number("sequence") + 1, tables.active()
-    members = [each.node_id for each in tables.live_members() if each.generation and not each.asleep_since]
+    awake = [each for each in tables.live_members() if each.generation and not each.asleep_since]
+    members = [each.node_id for each in awake if each.role != "observer"]
     voters = tables.chain_voters()
     if voters and not is_endorsed(voters, members):
         asleep = [each for each in tables.live_members() if each.asleep_since and each.node_id in voters]
@@ -252,7 +258,20 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
     tables.put_number("last", number)
     tables.put_number("sequence", sequence)
     tables.delete(FACTS, b"amendment")
-    return Generation(number, "collect", txid, sequence, members, time, patient)
+    requests = standing_requests(tables, time)
+    return Generation(
+        number, "collect", txid, sequence, sorted([*members, *requests]), time, patient, requests=requests
+    )
+
+
+def standing_requests(tables: ClusterTables, time: int) -> dict[str, bytes]:
+    """Return the standing requests of the observers, except of those that have been asleep for `ASLEEP_MS`."""
+    accepted = {
+        each.node_id
+        for each in tables.live_members()
+        if each.role == "observer" and not (each.asleep_since and time - each.asleep_since > ASLEEP_MS)
+    }
+    return {node_id: request for node_id, request in tables.standing().items() if node_id in accepted}
 
 
 def exclude(tables: ClusterTables, current: Generation, node_ids: Sequence[str]) -> Generation:
@@ -476,9 +495,8 @@ def _retire(tables: WritableClusterTables, time: int, number: int) -> Value:
         return None
     current = tables.check_pending(number)
     live = tables.live_members()
-    missing = sorted(
-        each.name for each in live if each.node_id in current.members and each.node_id not in current.switched
-    )
+    awaited = awaited_members(tables, current)
+    missing = sorted(each.name for each in live if each.node_id in awaited and each.node_id not in current.switched)
     voters = [each.node_id for each in live if each.role == "voter"]
     enough = is_endorsed(voters, current.switched) and time - current.switching >= RETIRE_MS
     if current.phase != "switch" or (missing and not enough):
@@ -508,8 +526,15 @@ def _awake(tables: WritableClusterTables, time: int, node_id: str) -> Value:
         raise rejected(
             "no-certificate", f"{member.name} has no certificate of the generation in force", subject=node_id
         )
-    tables.put_member(replace(member, pins=list(member.pins[-1:]), asleep_since=0))
+    # A slow observer may report this when the next generation is minted. It needs the keys of both then.
+    pins = member.pins if member.role == "observer" and member.generation > current.number else member.pins[-1:]
+    tables.put_member(replace(member, pins=list(pins), asleep_since=0))
     return None
+
+
+def awaited_members(tables: ClusterTables, current: Generation) -> set[str]:
+    """Return the members that a generation waits for: all that take part, except for the observers."""
+    return set(current.members) - tables.observers()
 
 
 def advance(tables: WritableClusterTables, time: int, current: Generation) -> None:
@@ -520,7 +545,7 @@ def advance(tables: WritableClusterTables, time: int, current: Generation) -> No
     if (
         current.phase == "trust"
         and not current.leaving
-        and all(each in current.trusted for each in current.members)
+        and awaited_members(tables, current) <= set(current.trusted)
         and is_endorsed(tables.chain_voters(), list(current.endorsements))
     ):
         enter_switch(tables, time, current)

@@ -31,7 +31,7 @@ from raftcluster.transport.certificates import key_matches, make_request, new_ke
 from raftcluster.transport.ports import Identity, Peer, SubjectId
 
 UNNUMBERED: Final = 0
-"""Folder of a joiner's key until it knows its generation's number."""
+"""This folder has the spare key, whose generation is not known yet: of a joiner, an observer, or a returning member."""
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.{1,8192}?-----END [A-Z ]{0,20}PRIVATE KEY-----", re.DOTALL
 )
@@ -71,9 +71,28 @@ class Keystore:
         return {number for number in self.on_disk() if self._file(number, "root.pem").exists()}
 
     def keys(self) -> dict[int, bytes]:
-        """All private keys by generation; a joiner's under `UNNUMBERED`."""
-        files = {number: self._file(number, "node.key") for number in self._directory.generations()}
-        return {number: read_file(file) for number, file in sorted(files.items()) if file.exists()}
+        """Return all private keys by generation, the oldest first. A spare key comes last, under `UNNUMBERED`."""
+        files = {number: self._file(number, "node.key") for number in [*sorted(self.on_disk()), UNNUMBERED]}
+        return {number: read_file(file) for number, file in files.items() if file.exists()}
+
+    def spare(self) -> bytes:
+        """Return the request for the spare key. It is empty without such a key, or if a certificate has used it."""
+        file = self._file(UNNUMBERED, "request.pem")
+        if not file.exists():
+            return b""
+        keys = self.keys()
+        key = keys.pop(UNNUMBERED, None)
+        return b"" if key is None or key in keys.values() else read_file(file)
+
+    def forget_used_spare(self) -> None:
+        """Delete the spare key if a certificate has used it. An unused one stays: a generation may be minted for it."""
+        if not self.spare():
+            self.forget([UNNUMBERED])
+
+    def request_spare(self) -> bytes:
+        """Return the certificate request for an unused spare key, which is created if necessary."""
+        self.forget_used_spare()
+        return self.request(UNNUMBERED)
 
     def requests(self) -> dict[int, bytes]:
         """The certificate requests of generations without a certificate."""

@@ -18,6 +18,7 @@ A generation passes through phases. The tables hold all of its state, so any lea
 7. Members that are down are waited for until a deadline in cluster time. Going on without them needs a majority, both
    of the voters and of the endorsements. They are *asleep* then, lose their vote while they have no certificate, and
    may be readmitted.
+8. Observers are never waited for. They get their certificates by standing requests: see `roles`.
 """
 
 from __future__ import annotations
@@ -59,6 +60,7 @@ from raftcluster.membership.tables import (
     GENERATION,
     MEMBERS,
     OBSERVER_TOKENS,
+    STANDING,
     TOKENS,
     Commands,
     WritableClusterTables,
@@ -159,5 +161,6 @@ _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     b"leaving": lambda value: type(unpack(value)) is str,
     DEMOTING: lambda value: type(unpack(value)) is str,
     OBSERVER_TOKENS: lambda value: all(type(each) is str for each in unpack(value)),
+    STANDING: lambda value: all(type(each) is bytes for each in dict(unpack(value)).values()),
     FORMER_PRODUCT: lambda value: type(unpack(value)) is str,
 }

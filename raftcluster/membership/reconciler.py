@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import secrets
 import time
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,12 +24,11 @@ from raftcluster.internal.host import Host
 from raftcluster.membership import actions, endorsement
 from raftcluster.membership.actions import Action, NodeState
 from raftcluster.membership.audit_trail import ITSELF, attributed
-from raftcluster.membership.decisions import decide, peers, renewal_reason
+from raftcluster.membership.decisions import decide, has_majority, peers, renewal_reason
 from raftcluster.membership.destruction_recorder import DestructionRecorder
 from raftcluster.membership.features import check_understood
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.manifests import majority
 from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.storage.directory import DataDirectory
@@ -273,12 +273,13 @@ class Reconciler(Background):
         linked = self._links.links()
         if view.destruction is not None:
             self._destroying_since = self._destroying_since or now
-        if len(linked) + 1 >= majority(len(self._trust.peers) + 1) and status.led:
+        me = self._host.id
+        if has_majority(view, [me, *self._trust.peers], [me, *linked]) and status.led:
             self._isolated_since = None
         elif self._isolated_since is None:
             self._isolated_since = now
         return NodeState(
-            node_id=self._host.id,
+            node_id=me,
             leader=status.leader,
             revision=self._trust.revision,
             requests=self._keystore.requests(),
@@ -299,6 +300,7 @@ class Reconciler(Background):
             voters=status.voters if status.leader else (),
             changing=status.leader and status.changing,
             caught_up=status.caught_up if status.leader else (),
+            spare=self._keystore.spare(),
             destroying_s=0.0 if self._destroying_since is None else now - self._destroying_since,
             **self._destruction_recorder.local(view),
         )
@@ -339,6 +341,8 @@ class Reconciler(Background):
                 self._propose(unpack((self._directory.path / GENESIS).read_bytes()))
             case actions.RequestCertificate(number):
                 self._propose(["csr", number, me, self._keystore.request(number)])
+            case actions.RequestStanding():
+                self._propose(["standing", me, view.newest, self._keystore.request_spare()])
             case actions.Mint(number, requests):
                 self._mint(number, dict(requests), view)
             case actions.StoreGeneration(number, root, None):
@@ -352,7 +356,7 @@ class Reconciler(Background):
             case actions.EndorseAmendment(sequence):
                 self._propose(["amended", sequence, me, endorsement.endorse_amendment(view, self._keystore)])
             case actions.RequestReadmission():
-                self._request_readmission()
+                self._request_readmission(view)
             case actions.UseGenerations(present, trust):
                 self._use(present, trust, view)
             case actions.Relink(peers):
@@ -429,16 +433,21 @@ class Reconciler(Background):
         products = [each.product for each in view.live().values()]
         return products == [product] and {*features} <= {*self._default_features}
 
-    def _request_readmission(self) -> None:
+    def _request_readmission(self, view: ClusterView) -> None:
         """Ask the peers to readmit this node, beginning with those to which it has no link.
 
-        This is done at most once in `READMISSION_SECONDS`, because the node may just be cut off.
+        This is done at most once in `READMISSION_SECONDS`, because the node may just be cut off. Each peer that hangs
+        costs a time-out, so only one observer is asked each time, and last. It helps if all voters were replaced.
         """
         if time.monotonic() - self._readmission_at < READMISSION_SECONDS:
             return
         try:
             linked = self._links.links()
-            peers = sorted(self._trust.peers.values(), key=lambda peer: peer.node_id in linked)
+            observers = view.observers()
+            known = sorted(self._trust.peers.values(), key=lambda peer: peer.node_id in linked)
+            peers = [peer for peer in known if peer.node_id not in observers]
+            if others := [peer for peer in known if peer.node_id in observers]:
+                peers.append(secrets.choice(others))
             trust = self._readmission.attempt(peers, self._trust.presented)
         except Removed as error:
             log.warning("%s: this node stops", error.message)
@@ -500,6 +509,7 @@ REPORTS: Final = (
     actions.Propose,
     actions.Renew,
     actions.RequestCertificate,
+    actions.RequestStanding,
     actions.Mint,
     actions.TrustGeneration,
     actions.ProposeAmendment,

@@ -11,6 +11,12 @@ does the rest. A voter that is to be an observer is *demoted*, which is a promot
 
 A cluster that can decide must always be able to endorse. So when the number of voters becomes odd, the chain loses the
 member first, and when it becomes even, the engine does.
+
+A generation of certificates never waits for an observer. Each observer keeps a spare key, and a *standing request* for
+it in the tables. A generation begins with these requests, so it has a certificate for every observer, up or down. An
+observer reports nothing meanwhile. It is asleep when the generation comes into force, says `awake` once it presents its
+certificate, and then sends a request for a new spare key. One that was away fetches its certificate by readmission,
+which needs no further generation.
 """
 
 from __future__ import annotations
@@ -31,6 +37,7 @@ from raftcluster.membership.tables import (
     DEMOTING,
     FACTS,
     OBSERVER_TOKENS,
+    REQUEST_BYTES,
     ClusterTables,
     ClusterView,
     Commands,
@@ -107,6 +114,7 @@ def _role(tables: WritableClusterTables, time: int, node_id: str, role: str) -> 
         tables.delete(FACTS, b"amendment")
     else:
         tables.check_room_for_voter(member.name)
+        _check_no_generation(tables)
         tables.put_member(replace(member, role="learner"))
     return True
 
@@ -117,13 +125,18 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
         raise change_under_way(tables.check_member(other))
     if not any(each.role == "voter" for each in tables.live_members() if each.node_id != member.node_id):
         raise _last_voter(member)
-    if (coming := tables.pending()) is not None:
-        raise busy(coming)
+    _check_no_generation(tables)
     tables.check_room_for_observer(member.name)
     _chain_without(tables, member.node_id)
     tables.put_member(replace(member, role="learner"))
     tables.put(FACTS, DEMOTING, pack(member.node_id))
     tables.delete(FACTS, b"amendment")  # It may be about to name this member.
+
+
+def _check_no_generation(tables: ClusterTables) -> None:
+    """Raise `Rejected` while a generation is pending, because its manifest and its waits depend on the roles."""
+    if (coming := tables.pending()) is not None:
+        raise busy(coming)
 
 
 def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
@@ -139,8 +152,7 @@ def _check_demoting(tables: ClusterTables, node_id: str) -> Member:
     """Return the member, if it is being demoted and no generation is pending. Raises `Rejected` otherwise."""
     if not node_id or tables.demoting() != node_id:
         raise rejected("out-of-order", f"{node_id} is not being made an observer", subject=node_id)
-    if (coming := tables.pending()) is not None:
-        raise busy(coming)
+    _check_no_generation(tables)
     return tables.check_member(node_id)
 
 
@@ -158,7 +170,23 @@ def _demoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
     if node_id in tables.chain_voters():
         raise rejected("out-of-order", f"the chain still names {member.name} as a voter", subject=member.name)
     tables.put_member(replace(member, role="observer"))
+    tables.put_standing(node_id, None)  # If it was an observer before, the key of that request is gone.
     tables.delete(FACTS, DEMOTING)
+    return None
+
+
+def _standing(tables: WritableClusterTables, time: int, node_id: str, newest: int, request: bytes) -> Value:
+    """Store the request by which an observer gets its next certificates.
+
+    `newest` is the greatest number of a generation that the observer knew. A request that arrives after a later one has
+    begun is refused, because the observer may have deleted its key by now.
+    """
+    member = tables.check_member(node_id)
+    if member.role != "observer" or newest != tables.read_number("last"):
+        raise rejected("out-of-order", f"the standing request of {member.name} comes too late", subject=member.name)
+    if not 1 <= len(request) <= REQUEST_BYTES:
+        raise rejected("malformed", "malformed certificate request", subject=node_id)
+    tables.put_standing(node_id, request)
     return None
 
 
@@ -167,6 +195,7 @@ COMMANDS: Commands = {
     "role": (_role, (str, str)),
     "amend-without": (_amend_without, (str,)),
     "demoted": (_demoted, (str,)),
+    "standing": (_standing, (str, int, bytes)),
 }
 
 

@@ -34,6 +34,8 @@ FORMER_PRODUCT: Final = b"former-product"
 """Key in `facts`."""
 DEMOTING: Final = b"demoting"
 """This key in `facts` has the id of the member that is being made an observer."""
+STANDING: Final = b"standing"
+"""This key in `facts` has the standing certificate requests of the observers."""
 OBSERVER_TOKENS: Final = b"observer-tokens"
 """This key in `facts` has the ids of the tokens with which hosts join as observers."""
 
@@ -98,6 +100,11 @@ class ClusterTables:
         """Return the ids of the tokens with which hosts join as observers."""
         row = self.get(FACTS, OBSERVER_TOKENS)
         return [] if row is None else list(unpack(row))
+
+    def standing(self) -> dict[str, bytes]:
+        """Return the request by which each observer gets its next certificate, by node id. See `roles`."""
+        row = self.get(FACTS, STANDING)
+        return {} if row is None else dict(unpack(row))
 
     def observers(self) -> set[str]:
         """Return the node ids of the observers."""
@@ -234,6 +241,14 @@ class WritableClusterTables(ClusterTables):
         """Store a member."""
         self.put(MEMBERS, member.node_id.encode(), member.pack())
 
+    def put_standing(self, node_id: str, request: bytes | None) -> None:
+        """Store the standing request of a member, or delete it. Those of members that are gone are dropped."""
+        others = {each.node_id for each in self.live_members()} - {node_id}
+        requests = {each: pem for each, pem in self.standing().items() if each in others}
+        if request is not None:
+            requests[node_id] = request
+        self.put(FACTS, STANDING, pack(dict(sorted(requests.items()))))
+
     def put_invitation(self, token: Invitation) -> None:
         """Store an invitation."""
         self.put(TOKENS, token.token_id.encode(), token.pack())
@@ -283,6 +298,8 @@ class ClusterView:
     """The names that the product may have while it is being renamed."""
     demoting: str = ""
     """This is the node id of the member that is being made an observer, or "" if there is none."""
+    standing: Mapping[str, bytes] = field(default_factory=dict)
+    """This maps each member that is or was an observer to its standing certificate request."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -311,6 +328,7 @@ class ClusterView:
             invited,
             cluster.product_names(),
             cluster.demoting(),
+            cluster.standing(),
         )
 
     def live(self) -> dict[str, Member]:
@@ -320,6 +338,10 @@ class ClusterView:
     def observers(self) -> set[str]:
         """Return the node ids of the observers."""
         return {node_id for node_id, member in self.members.items() if member.role == "observer"}
+
+    def awaited(self) -> set[str]:
+        """Return the members that the pending generation waits for: all that take part, except for the observers."""
+        return set() if self.pending is None else set(self.pending.members) - self.observers()
 
     def certified_removed(self) -> list[str]:
         """Names of removed members that still have a certificate of the generation in force."""

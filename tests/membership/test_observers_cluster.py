@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from raftcluster import Node
 from raftcluster.errors import Rejected
+from raftcluster.membership.api import read
+from raftcluster.membership.keystore import Keystore
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
@@ -51,3 +54,38 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
         cluster.stop(0)
         web.propose("counter", "a")
         assert counted(web) == 3
+
+
+def is_up_to_date(node: Node, generation: int) -> bool:
+    """Return whether the observer is awake with this generation, and has a standing request for an unused key."""
+    view = read(node)
+    spare = Keystore(node.directory, node.cluster_id, node.id).spare()
+    is_in_force = view.active is not None and view.active.number == generation
+    return is_in_force and not view.members[node.id].asleep_since and view.standing[node.id] == spare
+
+
+def test_an_observer_that_is_down_delays_nothing_and_returns_without_a_generation(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster:
+        first = cluster.nodes[0]
+        with add_observer(cluster, tmp_path, "web1") as away:
+            eventually(lambda: is_up_to_date(away, 2), SECONDS, "a standing request")
+        with add_observer(cluster, tmp_path, "web2") as web:
+            pins = set()
+            for generation in (3, 4, 5):
+                if generation > 3:
+                    first.certs.wait(first.certs.rotate())
+                eventually(partial(is_up_to_date, web, generation), SECONDS, "the running observer follows")
+                pins.add(first.members.get("web2").pins[-1])
+            assert len(pins) == 3, "each of its certificates is for a new key"
+            assert first.certs.show().asleep == ["web1"]
+            for each in first.certs.show().generations[2:]:
+                assert each.members == ["mx0", "web1", "web2"]
+                assert each.endorsed_by == ["mx0"]
+            web.propose("counter", "a")
+
+            with Node.open(tmp_path / "web1", machines=[Counter()], ready_seconds=SECONDS, nameservers="none") as back:
+                eventually(lambda: is_up_to_date(back, 5), SECONDS, "the readmission")
+                assert counted(back) == 1
+                assert back.members.get("web1").role == "observer"
+                assert back.certs.verify().problems == []
+            assert read(first).newest == 5

@@ -80,7 +80,8 @@ def as_member(
     The errors of the stream are passed on.
     """
     check_address(*advertised)
-    awake = [each for each in members if not each.asleep_since][: limits.VOTERS]
+    # An observer that is down, or whose name is unknown to the joiner, must neither delay nor prevent the join.
+    awake = [each for each in members if not each.asleep_since and each.role != "observer"][: limits.VOTERS]
     stream.send({"addresses": [[each.host, each.port] for each in awake]})
     answer = stream.receive(2 * TRIAL_SECONDS)
     findings = expect(field(answer, "findings", list), (str,) * len(awake))

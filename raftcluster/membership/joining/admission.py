@@ -431,11 +431,11 @@ def generation_progress(view: ClusterView, number: int) -> str:
     elif pending.phase == "trust":
         step = "minted, trusted"
         done = {*pending.trusted}
-        of = list(pending.members)
+        of = sorted(view.awaited())
     else:
         step = "minted, switched"
         done = {*pending.switched}
-        of = list(pending.members)
+        of = sorted(view.awaited())
     missing = sorted(view.members[each].name for each in of if each not in done)
     waiting = f", waiting for {', '.join(missing)}" if missing else ""
     return f"generation {number}: {step} {len(of) - len(missing)}/{len(of)}{waiting}"

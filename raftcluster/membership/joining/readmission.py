@@ -31,7 +31,7 @@ from raftcluster.membership.joining.join_protocol import (
     refusal,
     request_chain,
 )
-from raftcluster.membership.keystore import UNNUMBERED, Keystore, StoredTrust
+from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import Manifest, ManifestLink
 from raftcluster.membership.records import rejected
 from raftcluster.transport.connect import dial_rooted
@@ -139,7 +139,7 @@ class ReadmissionClient:
             challenge = field(stream.receive(), "nonce", bytes)
             own = secrets.token_bytes(NONCE_BYTES)
             assert stream.peer_certificate is not None, "dial_rooted has verified one"
-            request = self._keystore.request(UNNUMBERED)
+            request = self._keystore.request_spare()
             about = [self._cluster_id, self._node_id]
             message = proof_message(READMISSION_CONTEXT, about, (challenge, own), stream.peer_certificate, request)
             proofs = key_proofs(self._keystore.keys().values(), message)
@@ -147,7 +147,7 @@ class ReadmissionClient:
             stream.send({"returning": self._node_id, "nonce": own, "time": now, "request": request, "proofs": proofs})
             bundle = receive_bundle(stream, lambda text: log.info("readmission: %s", text))
             trust = bundle.store(self._keystore, self._node_id, known_part)
-            self._keystore.forget([UNNUMBERED])
+            self._keystore.forget_used_spare()
             stream.send({"stored": True})
             log.info("readmitted with generation %d", bundle.generation)
             return trust
