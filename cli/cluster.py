@@ -28,7 +28,7 @@ from raftcluster.cli.common import (
     reason_option,
     until_interrupted,
 )
-from raftcluster.cli.status_screen import watch_screen
+from raftcluster.cli.status_screen import listed_members, observers_line, watch_screen
 from raftcluster.internal.arguments import plain_name
 from raftcluster.status import MemberRow, NodeStatus
 
@@ -247,7 +247,8 @@ def _show_status(status: NodeStatus) -> None:
     }
     mail_log = dict(status.get("maillog", {}))
     blocks = {
-        "members": [_member_cells(row, row["name"] in status.get("arbiters", ())) for row in status["members"]],
+        "members": [_member_cells(row, row["name"] in status.get("arbiters", ())) for row in listed_members(status)],
+        "observers": observers_line(status),
         "alarms": _alarm_texts(status),
         "firewall": status.get("firewall"),
         "policy": status.get("policy"),

@@ -75,6 +75,7 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
         realm: str | None,
         **rest: Any,
     ) -> Any:
+        hosts += rest.get("observers", ())
         if not (hosts or files or autodetect) and prompt is not None and sys.stdin.isatty():
             hosts = tuple(prompt())
             autodetect = not hosts

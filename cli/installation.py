@@ -17,6 +17,9 @@ from raftcluster.cli.common import Command, F, fail, lab_option, options, progre
 from raftcluster.cli.discovery import host_options
 
 check_option = click.option("--check", is_flag=True, help="Print what would be done and change nothing.")
+observer_option = click.option(
+    "--observer", "observers", multiple=True, metavar="HOST", help="Host that joins as an observer. Repeatable."
+)
 
 
 @click.command(cls=Command)
@@ -104,9 +107,16 @@ def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostK
 @click.option("--upgrade", is_flag=True, help="Upgrade nodes, one after the other, the leader last.")
 @click.option("--remove", is_flag=True, help="Uninstall the program. Hosts with a node are refused.")
 @click.option("--no-join", is_flag=True, help="Install only; do not let the hosts join this host's cluster.")
+@observer_option
 @check_option
 def push(
-    wanted: raftcluster.Wanted, way: raftcluster.Way, upgrade: bool, remove: bool, no_join: bool, check: bool
+    wanted: raftcluster.Wanted,
+    way: raftcluster.Way,
+    upgrade: bool,
+    remove: bool,
+    no_join: bool,
+    observers: tuple[str, ...],
+    check: bool,
 ) -> None:
     """Install this program on HOSTS.
 
@@ -114,12 +124,14 @@ def push(
     join its cluster. Steps that are already done are skipped, and a failed installation is undone unless the host
     is a member by then. The exit code is 17 if a host fails.
     """
+    if observers and (upgrade or remove or no_join):
+        raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
     if remove:
         done = raftcluster.uninstall(wanted, way)
     elif upgrade:
         done = raftcluster.upgrade(wanted, way, check=check)
     else:
-        done = raftcluster.install(wanted, way, check=check, join=not no_join)
+        done = raftcluster.install(wanted, way, check=check, join=not no_join, observers=observers)
     _end(done)
 
 
@@ -134,15 +146,24 @@ def _prompt_hosts() -> list[str]:
 @click.option("--name", default="", help="Name of the cluster, if it is new.")
 @click.option("--no-mail", is_flag=True, help="Create the cluster without mail, if it is new; see `init`.")
 @lab_option
+@observer_option
 @check_option
-def setup(wanted: raftcluster.Wanted, way: raftcluster.Way, name: str, no_mail: bool, lab: bool, check: bool) -> None:
+def setup(
+    wanted: raftcluster.Wanted,
+    way: raftcluster.Way,
+    name: str,
+    no_mail: bool,
+    lab: bool,
+    observers: tuple[str, ...],
+    check: bool,
+) -> None:
     """Make a cluster of HOSTS over SSH.
 
     They are checked, this program is installed, the first creates the cluster and the others join. Run it again to
     continue or to add hosts; members stay as they are. At a terminal it asks for HOSTS if none are given. The exit
     code is 16 if a check fails, in which case nothing is changed, and 17 if a host fails.
     """
-    _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check))
+    _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
 
 
 def _end(done: raftcluster.Pushed) -> None:

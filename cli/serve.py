@@ -76,9 +76,10 @@ class _WithVariables(click.Command):
 @click.option("--name", help="Name of the cluster that --peers form.")
 @click.option(
     "--peers",
-    help="All hosts, as [NAME=]HOST[:PORT] with commas, the same on each. "
+    help="All hosts that vote, as [NAME=]HOST[:PORT] with commas, the same on each. "
     "With an empty directory, found or join their cluster.",
 )
+@click.option("--observers", help="Further hosts that join as observers, written like --peers, the same on each.")
 @click.option(
     "--secret-file",
     metavar="FILE",
@@ -168,11 +169,12 @@ def _report_misspelt_variables(settings: dict[str, Any], log: logging.Logger) ->
 def _roster(settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool) -> raftcluster.Roster | None:
     """Take the options of forming out of `settings`."""
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
+    observers = settings.pop("observers") or ()
     node = settings.pop("node")
     firewall = not settings.pop("no_firewall")
     missing = [f"--{name.replace('_', '-')} (RAFTCLUSTER_{name.upper()})" for name in given if not given[name]]
-    if len(missing) == len(given):
+    if len(missing) == len(given) and not observers:
         return None
     if missing:
         raise click.UsageError(f"forming a cluster also needs {' and '.join(missing)}")
-    return raftcluster.Roster.read(**given, node=node, listen=listen, firewall=firewall, mail=mail)
+    return raftcluster.Roster.read(**given, node=node, listen=listen, firewall=firewall, mail=mail, observers=observers)

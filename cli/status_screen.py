@@ -13,7 +13,8 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import control
 from raftcluster.errors import RaftclusterError
-from raftcluster.status import NodeStatus
+from raftcluster.node.alarms.observers import some_names
+from raftcluster.status import MemberRow, NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
 _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
@@ -43,17 +44,35 @@ def watch_screen() -> None:
         click.echo(_LEAVE, nl=False)
 
 
+def listed_members(status: NodeStatus) -> list[MemberRow]:
+    """Return the members that get a row of their own: this node, and all that are no observers."""
+    return [row for row in status["members"] if row["role"] != "observer" or row["id"] == status["id"]]
+
+
+def observers_line(status: NodeStatus) -> str:
+    """Return the one line about all observers, which is empty if there are none."""
+    rows = [row for row in status["members"] if row["role"] == "observer"]
+    if not rows:
+        return ""
+    unlinked = [row["name"] for row in rows if not row["linked"]]
+    line = f"{len(rows) - len(unlinked)} of {len(rows)} linked"
+    return f"{line}; no link to {some_names(unlinked)}" if unlinked else line
+
+
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
     """The screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]
     table = [("member", "role", "link", "trails by")]
-    for row in status["members"]:
+    for row in listed_members(status):
         link = "up" if row["round_trip"] is None else f"{1000 * row['round_trip']:.1f} ms"
         link = "this node" if row["id"] == status["id"] else link if row["linked"] else "DOWN"
         table.append((row["name"], row["role"], link, output.text(row["trails_by"])))
     width = max(len(name) for name, *_ in table)
-    lines += ["", *(f"{name:<{width}}  {role:<7}  {link:<9}  {lag}" for name, role, link, lag in table), ""]
+    role_width = max(len("learner"), *(len(role) for _, role, *_ in table))
+    lines += ["", *(f"{name:<{width}}  {role:<{role_width}}  {link:<9}  {lag}" for name, role, link, lag in table), ""]
+    if observers := observers_line(status):
+        lines.append(f"observers     {observers}")
     if (policy := status.get("policy")) and seconds:
         earlier = before.get("policy", {})
         rates = [max(0, policy.get(key, 0) - earlier.get(key, 0)) / seconds for key in ("requests", "defer")]

@@ -8,7 +8,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from raftcluster.codec import Value
 
-Role = Literal["leader", "voter", "learner"]
+Role = Literal["leader", "voter", "learner", "observer"]
 Presence = Literal["up", "silent", "older", "unlinked"]
 
 
@@ -52,7 +52,7 @@ class ReplicaStatus(TypedDict):
     lab: bool
     """This is true if the cluster was created with `--lab`, an option that is no longer needed."""
     role: Role
-    """This is `leader`, `voter`, or `learner` for a member that does not vote yet."""
+    """This is `leader`, `voter`, `learner` for a member that does not vote yet, or `observer` if it never does."""
     leader: str | None
     """This is the id of the leader that the node knows, or None."""
     term: int

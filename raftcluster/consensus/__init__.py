@@ -22,7 +22,7 @@ This is the contract between these modules, their users and the storage:
    error of this host's disk or memory stops the node, even if the machine catches it.
 7. The node that was asked answers its caller after it has applied the entry itself. Results are not sent. That node
    learns of the commit at once; in a busy cluster the other followers learn of it with the next entry, or within
-   `limits.NOTICE_SECONDS`.
+   `limits.NOTICE_SECONDS`. Observers without callers learn of it later still: see `observer_pace`.
 8. A checkpoint stores the tables with the index, term, entry, voters and stamp that they belong to, in one transaction.
    The log is cut only behind a durable checkpoint, and after a restart the tables win over the log.
 9. A snapshot replaces first the tables on disk, then memory, then the log. Meanwhile nothing is applied.

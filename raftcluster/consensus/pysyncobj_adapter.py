@@ -25,7 +25,7 @@ These private members of `SyncObj` are read or written:
 * `__raftLastApplied` and `__raftCommitIndex` start at the checkpoint's index, and follow the install of a snapshot.
 * `__otherNodes` and `__readonlyNodes` are kept in step when a learner becomes a voter, or a voter a learner.
 * `__newAppendEntriesTime` says when the next heartbeat is due. `__connectedNodes` is narrowed to send a commit notice
-  to some followers only.
+  to some followers only, and to serve voters and observers apart.
 
 The adapter calls the private methods `__onMessageReceived` and the four `__on[Readonly]Node[Dis]connected`, as a
 transport does, and `__updateClusterConfiguration` after the install of a snapshot. Each method that it overrides says
@@ -40,7 +40,7 @@ import importlib.util
 import logging
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any, Protocol
 
@@ -48,6 +48,7 @@ from raftcluster.consensus import operations, voter_set
 from raftcluster.consensus.entry_fields import TERM
 from raftcluster.consensus.journal import Journal
 from raftcluster.consensus.messages import Message
+from raftcluster.consensus.observer_pace import ObserverPace
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.errors import Refusal
 from raftcluster.internal import failpoints, limits
@@ -279,6 +280,9 @@ class Engine(_SyncObj):  # type: ignore[misc]
         """This is true while some followers may not have been sent the newest commit index."""
         self._notice_at = 0.0
         """This is the earliest time at which the leader sends its followers another commit notice."""
+        self._observers: frozenset[EnginePeer] = frozenset()
+        """These members are not meant to vote. One that is still a voter is treated as a voter."""
+        self._pace = ObserverPace()
         conf = _engine.SyncObjConf(
             autoTick=False,
             journalFile=journal,
@@ -443,6 +447,8 @@ class Engine(_SyncObj):  # type: ignore[misc]
         else:
             self._follow_or_campaign()
         journal.flush()
+        if self._observers and self.is_leader:
+            self._serve_observers()
 
     def _follow_or_campaign(self) -> None:
         """Run the engine's tick if an election is to start. Otherwise only apply what is committed, as it would."""
@@ -516,9 +522,17 @@ class Engine(_SyncObj):  # type: ignore[misc]
         """
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Send a round of appends, and tell the guard that the round is over."""
-        super()._SyncObj__sendAppendEntries()
+        """Send a round of appends to all followers but the observers, which have rounds of their own."""
+        connected = self._SyncObj__connectedNodes
+        self._send_appends(connected - self._linked_observers() if self._observers else connected)
         self._is_notice_deferred = False
+
+    def _send_appends(self, followers: set[EnginePeer]) -> None:
+        """Send appends to these linked `followers`, and tell the guard that the round is over."""
+        connected = self._SyncObj__connectedNodes
+        self._SyncObj__connectedNodes = followers
+        super()._SyncObj__sendAppendEntries()
+        self._SyncObj__connectedNodes = connected
         self.guard.on_appends_sent()
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
@@ -548,11 +562,16 @@ class Engine(_SyncObj):  # type: ignore[misc]
 
     def expedite(self, peer: str, index: int) -> None:
         """Have the commits up to `index` sent to `peer` without delay, because a caller waits there."""
-        self._awaited[peer] = index
+        if self.is_observer(peer):
+            self._pace.expedite(peer, index)
+        else:
+            self._awaited[peer] = index
 
-    def send_deferred_notice(self) -> None:
-        """Let the next tick send the commit index, if a follower may lack it."""
-        if self._is_notice_deferred:
+    def send_deferred_notice(self, peer: str) -> None:
+        """Let the next tick send the commit index, if `peer` may lack it."""
+        if self.is_observer(peer):
+            self._pace.expedite(peer, self.commit_index)
+        elif self._is_notice_deferred:
             self._SyncObj__newAppendEntriesTime = 0.0
 
     def _send_commit_notice(self) -> None:
@@ -577,6 +596,28 @@ class Engine(_SyncObj):  # type: ignore[misc]
             self._SyncObj__connectedNodes = connected
         self._SyncObj__newAppendEntriesTime = min(heartbeat, self._notice_at)
         self._is_notice_deferred = True
+
+    # The following methods serve the observers, as `observer_pace` says.
+
+    def set_observers(self, members: Iterable[str]) -> None:
+        """Name the members that are not meant to vote, which may include this node."""
+        self._observers = frozenset(map(self._peer, members))
+
+    def is_observer(self, member: str) -> bool:
+        """Return True if `member` is not meant to vote, and is no voter in this node's log either."""
+        return bool(self._observers) and self._peer(member) in self._observers and member not in self.journal.voters()
+
+    def _linked_observers(self) -> frozenset[EnginePeer]:
+        return self._observers.intersection(self._SyncObj__readonlyNodes)
+
+    def _serve_observers(self) -> None:
+        """Send appends to the observers that are due. The voters' appends leave first, and keep their own timer."""
+        linked = {node.id for node in self._linked_observers()}
+        if due := self._pace.take_due(linked, clock(), self.journal.last_index, self.commit_index):
+            self._flush()
+            heartbeat = self._SyncObj__newAppendEntriesTime
+            self._send_appends({self._peer(each) for each in due if each in linked})
+            self._SyncObj__newAppendEntriesTime = heartbeat
 
     # The following methods change the voters.
 

@@ -218,7 +218,7 @@ class Queries:
         kind = message["type"]
         number = message["number"]
         if kind == "read_index":  # A follower needs the index for a read.
-            engine.send_deferred_notice()
+            engine.send_deferred_notice(peer)
             self._probe(lambda index: self._send(peer, {"type": "read_at", "number": number, "index": index}))
         elif kind == "read_at":  # The leader answers with that index.
             query = self._requests.pop((peer, number), None)

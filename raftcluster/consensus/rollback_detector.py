@@ -9,6 +9,9 @@ directory, breaks that assumption. So the rollback detector stands between the l
 4. Evidence is saved and sent whenever it changes, so every member learns of an exclusion.
 5. An excluded node stops its replica at once. It keeps its links for a moment to tell the others, then fails for good.
 
+Observers neither give nor get receipts, since they promise nothing, and the receipts of all members for each other
+would grow with the square of their number. They take part in all else, so one with another history stays apart.
+
 While all other members are away, a rolled-back majority cannot know of its loss, and keeps accepting changes until one
 of them returns. The members that it has misled are not excluded. They and the returning ones stay apart, each with its
 own data, and the operator chooses between them.
@@ -317,21 +320,28 @@ class RollbackDetector:
         return limits.TICK_SECONDS if self._me in self.evidence.excluded else self._replica.pause()
 
     def _renew_receipt(self) -> None:
-        """Raise this node's receipt, for all admitted peers, to the last index that is committed and durable here."""
+        """Raise this node's receipt, for admitted witnesses, to the last index that is committed and durable here."""
         replica = self._replica
         index = min(replica.engine.commit_index, replica.journal.durable_index)
         if index <= self._receipt_index:
             return
         self._receipt_index = index
         receipt = self.evidence.receipts[self._me]
-        peers = [peer for peer in self._links if peer in replica.guard.linked and self.can_send(peer, "evidence")]
+        peers = [peer for peer in self._witnesses() if peer in replica.guard.linked]
         raised = {peer: index for peer in peers if receipt.get(peer, 0) < index}
         if raised:
             self.evidence.receipts[self._me] = receipt | raised
             self.is_dirty = True
 
+    def _witnesses(self) -> list[str]:
+        """Return the linked peers with which this node exchanges receipts."""
+        is_observer = self._replica.engine.is_observer
+        if is_observer(self._me):
+            return []
+        return [peer for peer in self._links if self.can_send(peer, "evidence") and not is_observer(peer)]
+
     def _save(self) -> None:
-        """Begin to save the evidence. Once it is durable, the next step sends it to all peers."""
+        """Begin to save the evidence. Once it is durable, the next step sends it to the witnesses."""
         # This is a token bucket. In a quiet cluster each change has its receipts at once, and a busy one pays little.
         full_bucket_at = self._now() - limits.EVIDENCE_BURST * limits.EVIDENCE_SECONDS
         self._save_at = max(self._save_at, full_bucket_at) + limits.EVIDENCE_SECONDS
@@ -343,7 +353,7 @@ class RollbackDetector:
             self._is_saving = False
             if is_saved:
                 self._saved_receipt = receipt
-                self._unsent.update(peer for peer in self._links if self.can_send(peer, "evidence"))
+                self._unsent.update(self._witnesses())
             else:
                 self.is_dirty = True
 

@@ -16,7 +16,9 @@ from pathlib import Path
 from typing import Any, Self
 
 from raftcluster.errors import ChecksFailed, RaftclusterError, Refusal
-from raftcluster.hosts.discovery.candidate import PORT
+from raftcluster.hosts.addresses import canonical
+from raftcluster.hosts.discovery import named_hosts
+from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.installation.artefact import Artefact, build, given_or_built, installed_from, read
 from raftcluster.hosts.installation.enrolment import MemberCommand, NewCluster, enrol, run_here, wait_for_voters
@@ -32,6 +34,7 @@ from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.passwords import Askpass
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, shell_of
+from raftcluster.internal.arguments import to_names
 from raftcluster.internal.host import PRODUCT
 
 __all__ = ["Artefact", "Pushed", "Way", "artefact", "install", "installed_artefact", "setup", "uninstall", "upgrade"]
@@ -144,7 +147,12 @@ def installed_artefact() -> Artefact | None:
 
 
 def install(
-    wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bool = False, join: bool = True
+    wanted: Wanted | Sequence[str],
+    way: Way | None = None,
+    *,
+    check: bool = False,
+    join: bool = True,
+    observers: Sequence[str] = (),
 ) -> Pushed:
     """Install the program on hosts through SSH, and let them join an existing cluster.
 
@@ -157,6 +165,8 @@ def install(
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
         join: If true, the hosts join the cluster of this host's node, or else that of a node on one of them. If it is
             false, or if there is no such node, the program is only installed.
+        observers: The hosts that join as observers, written like those of `wanted`. They need not be among these. A
+            host that is a member already keeps its role.
 
     Returns:
         The outcome of each host. The failure of a step on a host is not raised, but is in `Pushed.error`.
@@ -166,7 +176,7 @@ def install(
         Refusal: The hosts are nodes of different clusters, or the wheelhouse cannot be read or built.
         RaftclusterError: The hosts cannot be selected, for one of the reasons that `browse` lists.
     """
-    return _install(wanted, way, check=check, join=join)
+    return _install(wanted, way, check=check, join=join, observers=observers)
 
 
 def setup(
@@ -177,12 +187,13 @@ def setup(
     lab: bool = False,
     mail: bool = True,
     check: bool = False,
+    observers: Sequence[str] = (),
 ) -> Pushed:
     """Make a cluster of bare hosts through SSH.
 
-    This runs the preflight checks, installs the program, lets all hosts join, and waits a limited time until all are
-    voters. The first host creates the cluster, unless this host or one of the others is already a member of one.
-    Calling again completes what is missing. Any thread may call this.
+    This runs the preflight checks, installs the program, lets all hosts join, and waits a limited time until all
+    vote or observe. The first host that is to vote creates the cluster, unless this host or one of the others is
+    already a member of one. Calling again completes what is missing. Any thread may call this.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -191,16 +202,19 @@ def setup(
         lab: If true, the new cluster is created with `init --lab`.
         mail: If false, the new cluster is created without mail. An existing cluster stays as it is.
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
+        observers: The hosts that join as observers, as for `install`.
 
     Returns:
         The outcome of each host, as from `install`. If a preflight check fails, nothing is installed, and
         `Pushed.report` has the remedies.
 
     Raises:
-        Refusal: A cluster has to be created, and `cluster` is empty.
+        Refusal: A cluster has to be created, and `cluster` is empty or all hosts are observers.
         RaftclusterError: Any other error that `install` raises.
     """
-    return _install(wanted, way, check=check, join=True, new_cluster=NewCluster(cluster, lab, mail))
+    return _install(
+        wanted, way, check=check, join=True, observers=observers, new_cluster=NewCluster(cluster, lab, mail)
+    )
 
 
 def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bool = False) -> Pushed:
@@ -263,15 +277,27 @@ def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
 
 
 def _install(
-    wanted: Wanted | Sequence[str], way: Way | None, *, check: bool, join: bool, new_cluster: NewCluster | None = None
+    wanted: Wanted | Sequence[str],
+    way: Way | None,
+    *,
+    check: bool,
+    join: bool,
+    observers: Sequence[str],
+    new_cluster: NewCluster | None = None,
 ) -> Pushed:
+    observers = to_names(observers)
+    wanted = wanted if isinstance(wanted, Wanted) else Wanted(wanted)
+    wanted = replace(wanted, hosts=[*to_names(wanted.hosts), *observers])
     with _Session(wanted, way or Way()) as session:
         hosts = session.checked.hosts
         left_out = session.checked.left_out
         members = [each for each in hosts if each.node is not None]
         new = [each for each in hosts if each.node is None]
         session.check_cluster(members)
+        observing = {each.name for each in new if is_named(each.candidate, observers)}
         if new_cluster is not None:
+            if observing and len(observing) == len(hosts) and session.member(members) is None:
+                raise Refusal("a new cluster needs a voter", subject="observers", remedy="name a host that is to vote")
             report = session.examine(new)
             if report.failed:
                 return Pushed(None, report=report, left_out=left_out)
@@ -285,12 +311,20 @@ def _install(
         member = session.member(members) if join else None
         enter = member is not None or new_cluster is not None
         works = [Work(session.target(each), enter=enter or each.node is not None) for each in (*members, *new)]
+        for work in works:
+            work.is_observer = work.name in observing
         rollout.look(works)
         found: list[dict[str, Any]] = []
         if not check:
             enrol(rollout, works, {each.name: each.candidate for each in hosts}, member, new_cluster)
             found = wait_for_voters(member, works) if enter else []
         return Pushed(rollout.artefact, tuple(works), left_out=left_out, members=tuple(found))
+
+
+def is_named(candidate: Candidate, hosts: Sequence[str]) -> bool:
+    """Return True if one of the `hosts`, as the operator has written them, is a name or an address of `candidate`."""
+    typed = {name for each in named_hosts.hosts(hosts) for name in (each.name, *map(canonical, each.addresses))}
+    return not typed.isdisjoint({candidate.name, *candidate.aliases, *candidate.addresses})
 
 
 class _Session:

@@ -99,7 +99,10 @@ class Replication:
             has_run=startup.has_run(directory),
         )
         self.migrator = Migrator(machines, self.replica.applier, storage.tables)
+        self._members_revision = -1
+        """The engine knows the observers of this revision of the cluster's tables."""
         self._await_snapshot_after_rejoin()
+        self._follow_observers()
         self._on_checkpoint()
 
     def start(self, rollback_detector: RollbackDetector) -> None:
@@ -145,6 +148,14 @@ class Replication:
             members = ClusterTables(self.replica.applier.tables("cluster")).members()
             self.replica.guard.is_awaiting_snapshot = self.replica.me not in members
 
+    def _follow_observers(self) -> None:
+        """Tell the engine which members are observers, if the cluster's tables have changed."""
+        tables = ClusterTables(self.replica.applier.tables("cluster"))
+        revision = tables.read_number("revision")
+        if revision != self._members_revision:
+            self._members_revision = revision
+            self.replica.engine.set_observers(each.node_id for each in tables.live_members() if each.role == "observer")
+
     # ---- The replica calls these on the tick thread.
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
@@ -158,6 +169,8 @@ class Replication:
             self._on_entry(index)
             if "cluster" in machines:
                 self.migrator.on_entry()
+        if "cluster" in machines:
+            self._follow_observers()
         self.runtime.notify_applied(entry, machines)
 
     def _on_checkpoint(self) -> None:

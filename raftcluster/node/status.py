@@ -24,7 +24,7 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
         "name": facts["name"],
         "cluster_id": facts["cluster_id"],
         "lab": facts["lab"],
-        "role": _role(engine.is_leader, me, voters),
+        "role": _role(engine.is_leader, me, voters, is_observer=engine.is_observer(me)),
         "leader": engine.leader,
         "term": engine.term,
         "voters": sorted(voters),
@@ -71,7 +71,9 @@ def member_row(member: Member, link: LinkInfo | None, own: ReplicaStatus, match:
         "id": member.node_id,
         "name": member.name,
         "address": f"{member.host}:{member.port}",
-        "role": _role(member.node_id == own["leader"], member.node_id, own["voters"]),
+        "role": _role(
+            member.node_id == own["leader"], member.node_id, own["voters"], is_observer=member.role == "observer"
+        ),
         "linked": is_me or link is not None,
         "trails_by": trails_by,
         "generation": member.generation if link is None else link.generation,
@@ -81,7 +83,9 @@ def member_row(member: Member, link: LinkInfo | None, own: ReplicaStatus, match:
     }
 
 
-def _role(is_leader: bool, member: str, voters: Collection[str]) -> Role:
+def _role(is_leader: bool, member: str, voters: Collection[str], *, is_observer: bool) -> Role:
     if is_leader:
         return "leader"
-    return "voter" if member in voters else "learner"
+    if member in voters:
+        return "voter"
+    return "observer" if is_observer else "learner"

@@ -36,6 +36,7 @@ from raftcluster.testing.node import ControlledNode, sign_in_process
 from raftcluster.testing.recording import NodeRecorder
 from raftcluster.testing.replay import ClusterReplay, ReplayOutcome
 from raftcluster.transport import sockets
+from raftcluster.transport.certificates import Token
 
 if TYPE_CHECKING:
     from raftcluster.assembly.worker import Worker
@@ -65,8 +66,9 @@ class Cluster:
     `cluster[0]` is the first `Node`. Iteration yields the running nodes, and `len` counts all. When a `with` block ends
     without an error, it calls `check`. In any case it closes the cluster.
 
-    If a majority of the nodes runs and is connected, a method that changes the cluster returns only when these nodes
-    have a leader and have applied all that it has committed. It raises `TimeoutError` if that takes a minute.
+    If a majority of the voters runs and is connected, a method that changes the cluster returns only when these nodes,
+    and the observers on their side, have a leader and have applied all that it has committed. It raises `TimeoutError`
+    if that takes a minute.
 
     Only one thread at a time may call the methods. Any thread may use the nodes and the workers.
     """
@@ -79,27 +81,33 @@ class Cluster:
         product: str = PRODUCT,
         mail: bool = True,
         replay: bool = True,
+        observers: int = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
-        """Form a cluster, and wait until all its nodes vote.
+        """Form a cluster, and wait until all its nodes vote or observe.
 
         Args:
-            size: The number of nodes. They are numbered from 0, and named mx0, mx1 and so on.
+            size: The number of voters. They are numbered from 0, and named mx0, mx1 and so on.
             *state_machines: The program's state machines or `Migration`s. A class or function is called at each start
                 of a node, whereas an instance is shared by all nodes.
             directory: The directory for the nodes' data, which stays there. By default a temporary one is used.
             product: The product's name and version, as for `Node.open`.
             mail: False for a cluster without mail, as for `init`.
             replay: False if `check` shall not repeat the commands in another process.
+            observers: The number of further nodes that never vote. Their numbers and names follow those of the voters.
             **settings: Further keywords for `Node.open`. Give `extensions` as classes or functions, since each start
                 of a node needs instances of its own.
 
         Raises:
-            Rejected: `size` is not a possible number of voters, the state machines are given in a list, or an
+            Rejected: `size` or `observers` is not a possible number, the state machines are given in a list, or an
                 extension is given as an instance.
         """
         if type(size) is not int or not 1 <= size <= limits.VOTERS:
             raise invalid("size", size, f"begin with the number of nodes, 1 to {limits.VOTERS}: Cluster(3, Limits)")
+        if type(observers) is not int or not 0 <= observers <= limits.OBSERVERS:
+            raise invalid("observers", observers, f"give their number, 0 to {limits.OBSERVERS}")
+        self._first_observer = size
+        size += observers
         _check_extensions(settings.get("extensions", ()))
         self._has_mail = mail
         self._replay = ClusterReplay() if replay else None
@@ -146,7 +154,7 @@ class Cluster:
         """Return the number of the node that leads.
 
         Raises:
-            Unavailable: No majority of the nodes runs and is connected.
+            Unavailable: No majority of the voters runs and is connected.
         """
         if (number := self._wait_for_majority()) is None:
             raise Unavailable("no majority of the nodes is connected", subject="cluster", remedy="call start or heal")
@@ -338,7 +346,7 @@ class Cluster:
         self._open(0, ready_seconds=TESTING_SECONDS)
         for first in range(1, len(self), JOINERS):
             numbers = range(first, min(first + JOINERS, len(self)))
-            tokens = [self._wait(partial(self[0].members.invite, f"mx{each}"), "an invitation") for each in numbers]
+            tokens = [self._wait(partial(self._invite, each), "an invitation") for each in numbers]
             with ThreadPoolExecutor(JOINERS, "raftcluster-join") as pool:
                 list(pool.map(self._join, numbers, map(str, tokens)))
             for number in numbers:
@@ -362,6 +370,9 @@ class Cluster:
             realm=REALM,
             sign=sign,
         )
+
+    def _invite(self, number: int) -> Token:
+        return self[0].members.invite(f"mx{number}", observer=number >= self._first_observer)
 
     def _join(self, number: int, token: str) -> None:
         attempt = partial(

@@ -59,16 +59,18 @@ class ControlledNode(Node):
     def is_reconciled(self, ids: Set[str]) -> bool:
         """Return whether this node has no membership work left for the members `ids`.
 
-        That is so if they all vote, no new generation of certificates is under way, and this node has reported its
-        program and holds only the keys that are in force. Otherwise this wakes the reconciler, to spare its interval.
+        That is so if they all vote or observe, no new generation of certificates is under way, and this node has
+        reported its program and holds only the keys that are in force. Otherwise this wakes the reconciler, to spare
+        its interval.
         """
         view = self.query("cluster", ClusterView.read)
+        voters = ids - {each.node_id for each in view.live().values() if each.role == "observer"}
         is_done = (
             view.active is not None
             and view.head is not None
             and not (view.pending or view.amendment or view.certified_removed())
-            and ids <= {each.node_id for each in view.live().values() if each.role == "voter"}
-            and ids <= view.head.content().voters.keys()
+            and voters <= {each.node_id for each in view.live().values() if each.role == "voter"}
+            and voters <= view.head.content().voters.keys()
             and self._has_reported(view)
             and Keystore(self.directory, self.cluster_id, self.id).on_disk() == {view.active.number}
         )

@@ -135,6 +135,48 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     assert SECRET.encode() not in stored and SECRET not in hosts.log.text + repr(hosts.roster(1))
 
 
+def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) -> None:
+    observers = hosts.peers[1:]
+    del hosts.peers[1:]
+    hosts.start(1, observers=observers)
+    cluster = hosts.formed()
+    hosts.start(2, observers=observers)
+
+    def is_observing() -> bool:
+        with suppress(AttributeError, Unavailable):  # The service has no node yet.
+            status = hosts.services[2].node.status()
+            return status["role"] == "observer" and not obstacle(status)
+        return False
+
+    eventually(is_observing, what="mx2 is a ready observer")
+    status = hosts.services[2].node.status()
+    assert status["cluster_id"] == cluster
+    assert status["voters"] == [hosts.services[1].node.id]
+
+    # A new host takes the place of the only voter. The observer still has the data.
+    hosts.stop(1)
+    hosts.folder = hosts.folder / "new"
+    hosts.folder.mkdir()
+    hosts.start(1, observers=observers)
+    hosts.logged("for mx2: it is a member without a quorum")
+    assert not hosts.has_node(1)
+
+
+def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> None:
+    plain = hosts.roster(1, peers="mx1,mx2")
+    assert plain.hello == {ROSTER: plain.digest("hello", "mail", "mx1,mx2")}, "release 0.2 sends the same"
+    observed = hosts.roster(1, peers="mx1,mx2", observers="web2, web1:9000")
+    assert observed.listing == "mx1,mx2 with the observers web1:9000,web2"
+    assert observed.voters == ["mx1", "mx2"]
+    assert observed.hello != plain.hello
+    with pytest.raises(Rejected, match="mx2 is both a peer and an observer"):
+        hosts.roster(1, peers="mx1,mx2", observers="mx2")
+    with pytest.raises(Rejected, match="list at most 41"):
+        hosts.roster(1, observers=[f"web{number}" for number in range(42)])
+    with pytest.raises(Rejected, match="0 peers are listed"):
+        hosts.roster(1, peers="", observers="web1")
+
+
 def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     store, attempts = join.store_member, []
 

@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Migration, Rejected, Unavailable, read_events
+from raftcluster import Migration, NodeHealth, Rejected, Unavailable, read_events
+from raftcluster.cli.status_screen import listed_members, observers_line
 from raftcluster.consensus.ports import Timing
 from raftcluster.objects import Replicated, Table, command, read
+from raftcluster.server.web.metrics import scrape
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.support.helpers import eventually
 
@@ -50,6 +52,26 @@ class Unsteady:
 
     def apply(self, command: Any, tables: Any, time: int) -> None:
         tables.put("seen", b"key", self._value)
+
+
+def test_observers_send_commands_and_count_for_no_majority() -> None:
+    with Cluster(1, Notes, observers=2, mail=False, replay=False) as cluster:
+        assert [each.status()["role"] for each in cluster] == ["leader", "observer", "observer"]
+        Notes(cluster[1]).write("key", "from an observer")
+        assert Notes(cluster[2]).texts.get("key") == "from an observer"
+        receipts = cluster[0]._runtime._rollback_detector.evidence.receipts
+        assert not any(receipts.values()), "receipts would grow with the square of the members"
+        cluster.kill(1)
+        cluster.partition([2])
+        assert cluster.leader() == 0
+        Notes(cluster[0]).write("key", "without observers")
+        status = cluster[0].status()
+        assert observers_line(status) == "0 of 2 linked; no link to mx1, mx2"
+        assert [row["name"] for row in listed_members(status)] == ["mx0"]
+        assert NodeHealth.from_status(status).performance["observers"] == 2
+        metrics = scrape(cluster[0], status).decode()
+        assert 'raftcluster_member_is_observer{cluster="test",member="mx2",node="mx0"} 1' in metrics
+        assert 'raftcluster_ready{cluster="test",node="mx0"} 1' in metrics
 
 
 def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:

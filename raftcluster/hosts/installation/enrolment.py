@@ -1,8 +1,8 @@
 """`enrol` makes hosts on which the program is installed members of one cluster.
 
-If there is no member yet, the first host creates the cluster. All others are invited before any of them joins, so that
-one generation of certificates is made for all. A token passes from the member that issues it, through this process, to
-the standard input of the host that joins.
+If there is no member yet, the first host that is to vote creates the cluster. All others are invited before any of them
+joins, so that one generation of certificates is made for all. A token passes from the member that issues it, through
+this process, to the standard input of the host that joins.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ def enrol(
     rollout.finish([each for each in works if InstallStep.ENTER not in each.left])
     alive = [each for each in works if each.error is None]
     if member is None and new_cluster is not None and alive:
-        founder = alive[0]
+        founder = next((each for each in alive if not each.is_observer), None)
+        if founder is None:  # The hosts that were to vote have failed, and their errors are reported.
+            return
         rollout.finish([founder], lambda work: _creation(candidates[work.name], work.name, new_cluster))
         if founder.error is not None:
             return
@@ -69,7 +71,9 @@ def enrol(
 
 
 def wait_for_voters(member: MemberCommand | None, works: Sequence[Work]) -> list[dict[str, Any]]:
-    """Wait until the hosts are linked voters, with certificates of one generation, but no longer than `VOTERS_SECONDS`.
+    """Wait until the hosts are linked, and each votes or observes, but no longer than `VOTERS_SECONDS`.
+
+    The members must also have certificates of one generation, except for observers on other hosts.
 
     Returns the members as `member`, else the first host with a node, reports them; none without either.
     """
@@ -81,7 +85,8 @@ def wait_for_voters(member: MemberCommand | None, works: Sequence[Work]) -> list
     while True:
         rows = list(member("status")["members"])
         voters = {each["name"] for each in rows if each["linked"] and each["role"] != "learner"}
-        if (names <= voters and len({each["generation"] for each in rows}) == 1) or time.monotonic() > end:
+        generations = {each["generation"] for each in rows if each["role"] != "observer" or each["name"] in names}
+        if (names <= voters and len(generations) == 1) or time.monotonic() > end:
             return rows
         Event().wait(PAUSE_SECONDS)
 
@@ -111,8 +116,9 @@ def _invite(
         addresses = [word for address in candidate.addresses for word in ("--address", address)]
         replace = ["members", "replace", work.name, "--reason", "its join was cut off"]
         verb = replace if work.found.joining in known else ["invite"]
+        role = ["--observer"] if work.is_observer and verb == ["invite"] else []  # A replacement keeps the role.
         try:
-            invite = member(*verb, work.name, "--ttl", str(TTL_SECONDS), *addresses)
+            invite = member(*verb, work.name, "--ttl", str(TTL_SECONDS), *addresses, *role)
         except RaftclusterError as error:
             work.error = error
             rollout.say(work.name, f"not invited: {error}")

@@ -85,6 +85,8 @@ class Work:
     target: TargetHost
     enter: bool = False
     """The host shall become a node."""
+    is_observer: bool = False
+    """If the host joins, it shall never vote."""
     done: list[InstallStep] = field(default_factory=list)
     left: list[InstallStep] = field(default_factory=list)
     found: InstalledState = field(default_factory=InstalledState)

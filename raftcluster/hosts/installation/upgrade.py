@@ -1,9 +1,9 @@
 """`roll` upgrades a cluster node by node, and the leader last.
 
 The new release is on every host before the first node stops. A leader hands over before it stops. The next node waits
-until the leader reports that all members are linked and up to date. If a node does not come back, it gets its previous
-release again, and the others stay as they are. Neighbouring releases work together, so a cluster may keep running with
-both.
+until the leader reports that all members are linked and up to date. Observers go first, and those that are not being
+upgraded are not waited for. If a node does not come back, it gets its previous release again, and the others stay as
+they are. Neighbouring releases work together, so a cluster may keep running with both.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
         work = left[-1]
         try:
             statuses = _wait_until_ready(works)
+            observers = [each for each in left if statuses[each.name]["role"] == "observer"]
             followers = [each for each in left if statuses[each.name]["role"] != "leader"]
-            work = (followers or left)[0]
+            work = (observers or followers or left)[0]
             _upgrade(rollout, work, statuses[work.name])
             _wait_until_ready(works)
         except RaftclusterError as error:
@@ -74,14 +75,17 @@ def _wait_until_ready(works: Sequence[Work]) -> Statuses:
 
 def unready(statuses: Statuses) -> str:
     """The reason why the next node must not stop; "" if it may. Pure."""
-    observers = [each for each in statuses.values() if each["role"] == "leader"]
-    if len(observers) != 1:
+    judges = [each for each in statuses.values() if each["role"] == "leader"]
+    if len(judges) != 1:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}
-        if len(leaders) != 1 or observers:
+        if len(leaders) != 1 or judges:
             return f"the nodes do not agree who leads: {', '.join(sorted(leaders)) or 'none'}"
-        observers = list(statuses.values())  # the leader is a member on another host: these nodes' own links have to do
-    for status in observers:
+        judges = list(statuses.values())  # the leader is a member on another host: these nodes' own links have to do
+    upgraded = {each["name"] for each in statuses.values()}
+    for status in judges:
         for row in status["members"]:
+            if row.get("role") == "observer" and (row["name"] not in upgraded or status["role"] == "observer"):
+                continue
             if not row["linked"]:
                 return f"{status['name']} is not linked with {row['name']}"
             if row["trails_by"] is not None and row["trails_by"] > TRAILS:
@@ -91,7 +95,7 @@ def unready(statuses: Statuses) -> str:
 
 
 def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:
-    if status["role"] == "leader" and len(status["members"]) > 1:
+    if status["role"] == "leader" and len(status["voters"]) > 1:
         rollout.say(work.name, f"hands over to {work.target.command('transfer')['name']}")
     rollout.run_steps(work, (InstallStep.SWITCH, InstallStep.START, InstallStep.VERIFY))
 

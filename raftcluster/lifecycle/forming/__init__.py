@@ -4,7 +4,8 @@ Begin with `empty_host`, which founds or joins; `inviter` is a member's side. `r
 the proofs. The manual is docs/forming.md.
 
 1. Only the first host of the list founds, and only when each other host has just proven to be that host, to be empty,
-   and to want the same kind of cluster: with mail or without.
+   and to want the same kind of cluster: with mail or without. Observers need not answer, but none may have answered
+   that it is a member.
 2. A host does not answer while it founds or joins. So a host that has a node, or is about to have one, is never counted
    as empty.
 3. Nothing is stored but what `init` and `join` store. After a crash the same questions find what is left to do.

@@ -8,7 +8,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -39,6 +39,8 @@ from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
 """An empty host waits this long before it asks a peer that has refused it, because a member logs each refusal."""
+OBSERVERS_ANSWER_SECONDS: Final = 2.0
+"""A host that could found the cluster gives the observers this long to say that they are members of one."""
 FORMING_LOG_SECONDS: Final = 60.0
 """An unchanged reason to wait is logged again after this time."""
 
@@ -144,16 +146,28 @@ class EmptyHost:
         return None
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
-        """The answers of all other hosts, as they arrive."""
+        """Yield the answers of all other voters, and before a founding those of the observers that are members."""
+        voters = self._roster.voters
+        may_found = voters[0] == self._name
+        for name, answer in self._ask_all({*voters} - {self._name}, math.inf):
+            may_found &= answer.state == EMPTY
+            yield name, answer
+        if may_found:
+            answers = self._ask_all(self._roster.observers, OBSERVERS_ANSWER_SECONDS)
+            yield from ((name, answer) for name, answer in answers if answer.state == MEMBER)
+
+    def _ask_all(self, names: Collection[str], seconds: float) -> Iterator[tuple[str, FormingAnswer]]:
+        """Ask these hosts at once, and yield the answers that arrive within about `seconds`."""
         answers: SimpleQueue[tuple[str, FormingAnswer]] = SimpleQueue()
-        missing = self._roster.hosts.keys() - {self._name}
+        missing = set(names)
+        end = time.monotonic() + seconds
 
         def ask(name: str) -> None:
             answers.put((name, self._ask(name, self._question)))
 
         for name in missing:
             threading.Thread(target=ask, args=(name,), name="raftcluster-forming", daemon=True).start()
-        while missing and not self._is_stopped():
+        while missing and time.monotonic() < end and not self._is_stopped():
             with suppress(Empty):
                 name, answer = answers.get(timeout=limits.FORMING_SECONDS)
                 missing.remove(name)

@@ -19,6 +19,7 @@ from raftcluster.internal.host import Host
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.lifecycle.forming.protocol import INVITED, MEMBER, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.membership import roles
 from raftcluster.membership.api import INVITE_SECONDS, Members, administer, read, unfounded
 from raftcluster.membership.joining.admission import generation_progress, peer_host
 from raftcluster.membership.manifests import majority
@@ -104,13 +105,15 @@ class Inviter(Background):
         """
         named = view.head.content().voters if view.head else {}
         voters = {each.name for each in view.live().values() if each.role == "voter" and each.node_id in named}
+        observers = {each.name for each in view.live().values() if each.role == "observer"}
+        listed = {*self._roster.voters} - observers  # An operator may have made a listed voter an observer.
         if view.pending is not None:
             self.unfinished = generation_progress(view, view.pending.number)
-        elif self._host.name not in voters or len(voters) < majority(len(self._roster.hosts)):
-            self.unfinished = f"no vote of {', '.join(sorted({*self._roster.hosts, self._host.name} - voters))}"
+        elif self._host.name not in voters | observers or len(voters) < majority(len(listed)):
+            self.unfinished = f"no vote of {', '.join(sorted({*listed, self._host.name} - voters - observers))}"
         else:
             self.unfinished, self._settled_at = "", time.monotonic()
-            self._was_complete = len(voters) >= len(self._roster.hosts)
+            self._was_complete = len(voters) >= len(listed)
 
     def _decide(self, source: str, question: Question) -> FormingAnswer:
         name = question.name
@@ -125,10 +128,26 @@ class Inviter(Background):
         if difference := self._difference():
             return FormingAnswer(WAIT, difference)
         try:
+            if name in self._roster.observers and (reason := self._prepare_for_observer()):
+                return FormingAnswer(WAIT, reason)
             with self._inviting:
                 return self._invite(question, source)
         except RaftclusterError as error:
             return FormingAnswer(WAIT, str(error))
+
+    def _prepare_for_observer(self) -> str:
+        """Return why an observer is not invited yet, or "" if it is. Raises as `Members.enable_feature` does.
+
+        Each join needs a generation, during which no vote is given. So the hosts that are to vote go first.
+        """
+        view = read(self._host)
+        members = view.live().values()
+        is_founder_alone = len(members) == 1 < len(self._roster.voters)
+        is_promoting = any(each.role == "learner" and each.node_id in self._mesh.links() for each in members)
+        if is_founder_alone or is_promoting:
+            return "the hosts that are to vote join first"
+        self._members().enable_feature(roles.FEATURE, deadline=limits.FORMING_SECONDS)
+        return ""
 
     def _invite(self, question: Question, source: str) -> FormingAnswer:
         name = question.name
@@ -162,7 +181,8 @@ class Inviter(Background):
                 )
             self._members().remove(member.node_id, reason="its host has an empty data directory", author=name)
         token = protocol.token(self._roster, name, secrets.token_hex(8), root_hash)
-        invite = ["invite", token.id, token.public_key(), name, int(INVITE_SECONDS), [source]]
+        verb = roles.invitation_verb(name in self._roster.observers)
+        invite = [verb, token.id, token.public_key(), name, int(INVITE_SECONDS), [source]]
         administer(self._host, invite, name, "it is listed, and has proven the secret")
         return FormingAnswer(INVITED, token.id, root_hash)
 

@@ -47,13 +47,15 @@ class Roster:
 
     name: str
     hosts: dict[str, Address]
-    """The address of each host by its node's name. The first one founds the cluster."""
+    """The address of each host by its node's name. The first one founds the cluster, and observers come last."""
     secret: bytes = field(repr=False)
     node: str | None = None
     listen: Address | None = None
     firewall: bool = True
     mail: bool = True
     """False to found a cluster without mail. A host that joins an existing cluster follows that."""
+    observers: frozenset[str] = frozenset()
+    """These of the `hosts` join as observers."""
 
     @classmethod
     def read(
@@ -66,17 +68,19 @@ class Roster:
         listen: Address | str | None = None,
         firewall: bool = True,
         mail: bool = True,
+        observers: str | Sequence[str] = (),
     ) -> Self:
         """Check the settings, read the secret, and return the roster.
 
         Args:
             name: The name of the cluster.
-            peers: All hosts, each as HOST, HOST:PORT or NAME=HOST:PORT, in a list or in one text with commas.
+            peers: The hosts that vote, each as HOST, HOST:PORT or NAME=HOST:PORT, in a list or in one text with commas.
             secret_file: The file with the secret that all hosts share.
             node: The name of this host in `peers`. It is needed if neither its host name nor its addresses show it.
             listen: As for `init`.
             firewall: As for `init`.
             mail: False to found a cluster without mail. Empty hosts found a cluster only if all agree on this.
+            observers: The hosts that join as observers, written like `peers`. Founding does not wait for them.
 
         Raises:
             Rejected: A setting is malformed.
@@ -86,17 +90,33 @@ class Roster:
         if not name or not name.isprintable() or len(name.encode()) > limits.NAME_BYTES:
             raise invalid("name", name, "give the cluster a short name, such as mail")
         address = None if listen is None else to_address(listen, "listen")
-        hosts = _hosts(peers)
+        voters = _hosts(peers, "peers", {})
+        if not 1 <= len(voters) <= limits.VOTERS:
+            remedy = "list the further hosts as observers" if voters else _PEERS
+            raise Rejected(f"{len(voters)} peers are listed, not 1 to {limits.VOTERS}", subject="peers", remedy=remedy)
+        hosts = _hosts(observers, "observers", voters)
+        observing = frozenset(hosts.keys() - voters.keys())
+        if len(observing) > limits.OBSERVERS:
+            remedy = f"list at most {limits.OBSERVERS}"
+            raise Rejected(f"{len(observing)} observers are listed", subject="observers", remedy=remedy)
         secret = _secret(os.fspath(secret_file))
-        return cls(name, hosts, secret, node and plain_name(node), address, firewall, mail)
+        return cls(name, hosts, secret, node and plain_name(node), address, firewall, mail, observing)
+
+    @property
+    def voters(self) -> list[str]:
+        """The names of the hosts that are to vote, in the order of the list."""
+        return [name for name in self.hosts if name not in self.observers]
 
     @property
     def listing(self) -> str:
         """The hosts in one spelling, in which lists are compared and shown."""
-        return ",".join(
-            f"{name}=" * (name != host) + sockets.text((host, port)).removesuffix(f":{PORT}")
+        entries = {
+            name: f"{name}=" * (name != host) + sockets.text((host, port)).removesuffix(f":{PORT}")
             for name, (host, port) in self.hosts.items()
-        )
+        }
+        voters = ",".join(entries[name] for name in self.voters)
+        observers = ",".join(entries[name] for name in sorted(self.observers))
+        return f"{voters} with the observers {observers}" if observers else voters
 
     def digest(self, *parts: Value) -> bytes:
         """Return the HMAC of these parts and the protocol's name."""
@@ -132,11 +152,12 @@ class Roster:
             found = [name for name in self.hosts if self._is_local(name)]
             found = found or [name for name in self.hosts if here in (name, name.partition(".")[0])]
         if len(found) != 1:
+            variables = "RAFTCLUSTER_PEERS or RAFTCLUSTER_OBSERVERS" if self.observers else "RAFTCLUSTER_PEERS"
             problem = f"fits {' and '.join(found)} in" if found else "is not on"
             raise Refusal(
                 f"this host, {self.node or here}, {problem} the list of peers {self.listing}",
                 subject="peers",
-                remedy="list it in RAFTCLUSTER_PEERS on every host, or name its entry with --node",
+                remedy=f"list it in {variables} on every host, or name its entry with --node",
             )
         host, port = self.hosts[found[0]]
         is_ipv6 = {":" in each for each in self.addresses(found[0])} == {True}
@@ -149,28 +170,29 @@ class Roster:
         return self.listen[1] == self.hosts[name][1] and not {*own}.isdisjoint(self.addresses(name))
 
 
-def _hosts(peers: str | Sequence[str]) -> dict[str, Address]:
+def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]) -> dict[str, Address]:
+    """Return the `earlier` hosts, and after them those that are `given` for the setting `peers` or `observers`."""
     # Docker's files of variables keep quotes, and a template may write a list as Python or JSON does.
-    text = re.sub(r"""^\s*\[\s*(["'].*["'])\s*]\s*$""", r"\1", ",".join(to_names(peers)), flags=re.DOTALL)
-    hosts: dict[str, Address] = {}
+    text = re.sub(r"""^\s*\[\s*(["'].*["'])\s*]\s*$""", r"\1", ",".join(to_names(given)), flags=re.DOTALL)
+    hosts = dict(earlier)
     for entry in re.findall(r"""[^\s,;"']+""", text):
         name, _, place = entry.rpartition("=")
         try:
-            host, port = to_address(place, "peers") if re.search(r"^[^:]*:[^:]*$|]:", place) else (place, PORT)
+            host, port = to_address(place, setting) if re.search(r"^[^:]*:[^:]*$|]:", place) else (place, PORT)
             host = plain_name(host.strip("[]"))
             host = canonical(host) if is_address(host) else host
             name = plain_name(name) or host
             check_name(name)
             check_address(host, port)
         except Rejected:
-            raise invalid("peers", entry, f"{_PEERS}; an IPv6 address needs the NAME") from None
+            raise invalid(setting, entry, f"{_PEERS}; an IPv6 address needs the NAME") from None
         if not is_host(host) or is_wildcard(host):
-            raise invalid("peers", entry, _PEERS)
+            raise invalid(setting, entry, _PEERS)
+        if name in earlier or (host, port) in earlier.values():
+            raise Rejected(f"{entry} is both a peer and an observer", subject=setting, remedy="list each host once")
         if name in hosts or (host, port) in hosts.values():
-            raise Rejected(f"{entry} is in the list of peers twice", subject="peers", remedy=_PEERS)
+            raise Rejected(f"{entry} is in the list of {setting} twice", subject=setting, remedy=_PEERS)
         hosts[name] = host, port
-    if not 1 <= len(hosts) <= limits.VOTERS:
-        raise Rejected(f"{len(hosts)} peers are listed, not 1 to {limits.VOTERS}", subject="peers", remedy=_PEERS)
     return hosts
 
 

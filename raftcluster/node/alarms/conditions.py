@@ -85,6 +85,8 @@ class NodeSample:
     has_app: bool = False
     """This is True if commands that work on the node's data directory need the option --app."""
     has_mail: bool = True
+    observers: Collection[str] = ()
+    """These members never vote. This node may be among them."""
 
 
 def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondition]:
@@ -178,7 +180,7 @@ def of_link(sample: NodeSample, peer: str, losses: int) -> Iterator[AlarmConditi
     if peer not in sample.links:
         alarm = ClusterAlarm("link-down", ends, f"{ends} both run, but have no link", remedy)
         yield AlarmCondition(alarm, hold=2 * limits.DOWN_SECONDS)
-    elif sample.links[peer] > limits.ELECTION_MIN_SECONDS:
+    elif sample.links[peer] > limits.ELECTION_MIN_SECONDS and peer not in sample.observers and not _is_observer(sample):
         text = f"a round trip between {ends} takes {sample.links[peer]:.1f} s, which can cause elections"
         alarm = ClusterAlarm("link-slow", ends, text, "check the network between them, and their load")
         yield AlarmCondition(alarm, hold=limits.ALARM_SLOW_SECONDS, linger=limits.DOWN_SECONDS)
@@ -187,13 +189,19 @@ def of_link(sample: NodeSample, peer: str, losses: int) -> Iterator[AlarmConditi
         yield AlarmCondition(ClusterAlarm("link-unstable", ends, text, remedy), linger=limits.ALARM_SLOW_SECONDS)
 
 
+def _is_observer(sample: NodeSample) -> bool:
+    """Return True if the node that has taken the sample is an observer."""
+    return any(sample.names.get(member) == sample.name for member in sample.observers)
+
+
 def of_leader(sample: NodeSample, relays: Collection[str]) -> AlarmCondition:
     """Return the condition of a node that reaches no leader, though a majority runs.
 
     `relays` are the voters that have links to all other voters. One of them could lead for everybody.
     """
     me = sample.name
-    unlinked = sorted(name for member, name in sample.names.items() if name != me and member not in sample.links)
+    candidates = {member: name for member, name in sample.names.items() if member not in sample.observers}
+    unlinked = sorted(name for member, name in candidates.items() if name != me and member not in sample.links)
     text = f"{me} reaches no leader, though a majority of the voters runs"
     if sample.has_mail:
         text += "; its mail is answered as on_unavailable says"
@@ -272,13 +280,15 @@ def of_quorum(sample: NodeSample, down: Collection[str], full: Collection[str]) 
         remedy = f"start it, or check the way to {address}; if it is gone for good: raftcluster members remove {name}"
         yield AlarmCondition(ClusterAlarm("member-down", name, text, remedy), hold=0, linger=0)
     if names and spare < 0:
-        causes = [f"{names[each]} is down" for each in down]
-        causes += [f"the disk of {names[each]} is full or hangs" for each in full]
+        causes = [f"{names[each]} is down" for each in down if each not in sample.observers]
+        causes += [f"the disk of {names[each]} is full or hangs" for each in full if each not in sample.observers]
         cause = ", ".join(sorted(causes))
         text = f"no quorum: {cause}; changes fail"
         if sample.has_mail:
             text += ", and mail is answered as on_unavailable says"
         remedy = "bring a majority of the voters back; if it is gone for good: raftcluster recover"
-        if sample.has_app:
+        if _is_observer(sample):  # It is likelier to be cut off than the voters are to be lost.
+            remedy = f"if the voters run, mend the way to them from the observer {sample.name}; else see their status"
+        elif sample.has_app:
             remedy = with_app_option(remedy)
         yield AlarmCondition(ClusterAlarm("no-quorum", "", text, remedy), hold=0)

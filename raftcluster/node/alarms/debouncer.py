@@ -34,7 +34,7 @@ class Debouncer:
         self._raised = {key: each for key, each in self._raised.items() if now < each.until}
         for key, condition in present.items():
             if key in known or now - self._since[key] >= condition.hold:
-                printable = ClusterAlarm(*map(_to_line, condition.alarm))
+                printable = ClusterAlarm(*map(to_line, condition.alarm))
                 self._raised[key] = _Raised(printable, until=now + condition.linger)
         alarms = [each.alarm for each in self._raised.values()]
         return alarms[: limits.ALARMS]
@@ -48,6 +48,6 @@ class Debouncer:
         self._since = {}
 
 
-def _to_line(text: str) -> str:
+def to_line(text: str) -> str:
     """Return the text as one printable line that is short enough for a message."""
     return "".join(sign if sign.isprintable() else " " for sign in text[: limits.ALARM_TEXT_LENGTH])

@@ -48,6 +48,10 @@ class NodeHealth:
             "certificate_days": status.get("certificate_days"),
             "disk_free_bytes": status.get("disk_free_bytes"),
         }
+        observers = [row for row in members if row.get("role") == "observer"]
+        linked_observers = sum(row["linked"] for row in observers)
+        if observers:
+            figures |= {"observers": len(observers), "observers_linked": linked_observers}
         performance = {name: int(value) for name, value in figures.items() if value is not None}
         if alarms:
             most_urgent = alarms[0]
@@ -55,7 +59,11 @@ class NodeHealth:
             return cls(most_urgent.level, summary, performance, tuple(alarms))
         leader = next((row["name"] for row in members if row["id"] == status["leader"]), None)
         leadership = "no leader yet" if leader is None else f"{leader} leads"
-        return cls("ok", f"{linked} of {len(members)} members linked, {leadership}", performance)
+        counted = f"{linked} of {len(members)} members"
+        if observers:
+            others = f"{linked - linked_observers} of {len(members) - len(observers)} other members"
+            counted = f"{linked_observers} of {len(observers)} observers and {others}"
+        return cls("ok", f"{counted} linked, {leadership}", performance)
 
     @classmethod
     def from_error(cls, error: RaftclusterError) -> Self:

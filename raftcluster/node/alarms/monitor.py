@@ -50,7 +50,7 @@ RETRY_SECONDS: Final = (5.0, 30.0)
 LOOKUP_SECONDS: Final = 60.0
 """The host names of the peers are looked up at this interval while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
-"""They are looked up at this interval while a name or a link is missing."""
+"""They are looked up at this interval while a name is missing, or a link to a member that is no observer."""
 
 
 class AlarmMonitor(Background):
@@ -122,7 +122,7 @@ class AlarmMonitor(Background):
             alarms.pop("alone", None)
         found: AlarmStatus = {
             "alarms": alarms,
-            "cluster_alarms": [each.to_value() for each in sorted(self._tracker.alarms.values())],
+            "cluster_alarms": [each.to_value() for each in sorted(self._tracker.shown.values())],
             "disk_free_bytes": None if sample.disk is None else sample.disk.free_bytes,
         }
         if sample.certificate_days is not None:  # Before the genesis is committed there are no certificates.
@@ -151,10 +151,10 @@ class AlarmMonitor(Background):
             tracker.receive(arrived, message)
         while self._published:
             tracker.ledger.merge([self._published.popleft()])
-        before = tracker.alarms
+        before = tracker.shown
         self._announced += tracker.step(now, sample)
         self._send_reports(now, sample)
-        self._record_changes(before, tracker.alarms)
+        self._record_changes(before, tracker.shown)
         self._begin_jobs(now, sample)
 
     def _record_changes(self, before: Mapping[Key, ClusterAlarm], after: Mapping[Key, ClusterAlarm]) -> None:
@@ -182,7 +182,7 @@ class AlarmMonitor(Background):
         if publisher == self._host.id and unpublished:
             self._begin("publish", partial(self._publish, unpublished))
 
-        is_linked_to_all = sample.addresses.keys() <= sample.links.keys()
+        is_linked_to_all = sample.addresses.keys() <= {*sample.links, *sample.observers}
         interval = LOOKUP_SECONDS if is_linked_to_all and not sample.unresolved else LOOKUP_AGAIN_SECONDS
         if now - self._looked_up >= interval:
             self._looked_up = now

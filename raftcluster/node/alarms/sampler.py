@@ -99,10 +99,11 @@ class NodeSampler:
             view = ClusterView.read(tables, now)
             self._view = view
         voters = replica.journal.voters()
+        observers = frozenset(filter(replica.engine.is_observer, view.live()))
         names = {
             member: each.name
             for member, each in view.live().items()
-            if member in voters or now - each.joined_at > 1000 * JOINING_SECONDS
+            if member in voters or member in observers or now - each.joined_at > 1000 * JOINING_SECONDS
         }
         links = {
             peer: each.round_trip or 0.0 for peer, each in self._mesh.links().items() if peer in replica.guard.linked
@@ -125,5 +126,6 @@ class NodeSampler:
             cluster_alarms=self._extensions.cluster_alarms,
             has_mail=self._has_mail,
             has_app=self._has_app,
+            observers=observers,
         )
         return sample, view

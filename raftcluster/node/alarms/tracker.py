@@ -6,7 +6,7 @@ Alarms matter most when the log cannot be written, so members exchange *reports*
 2. A member without a report for `DOWN_SECONDS` is down, unless it has a link. The alarms about it stay as they are
    until it returns.
 3. Each report names the *announcer*, which is one of the members that are up. One with an alarm command is preferred,
-   then one that can write to its disk, then the one with the lowest id.
+   then one that can write to its disk, then one that is no observer, then the one with the lowest id.
 4. A node announces only while all members that are up name it and have its ledger. So it knows what its predecessor has
    announced.
 
@@ -17,7 +17,7 @@ This module does no input or output, and reads no clock.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from raftcluster.internal import limits
@@ -26,6 +26,7 @@ from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.conditions import AlarmCondition, NodeSample
 from raftcluster.node.alarms.debouncer import Debouncer
 from raftcluster.node.alarms.ledger import AlarmChange, AlarmLedger
+from raftcluster.node.alarms.observers import join_observers
 from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 ALARM_STALL_SECONDS: Final = 3.0
@@ -61,7 +62,7 @@ class _Report(NamedTuple):
 class AlarmTracker:
     """Joins a node's own findings with the reports of its peers.
 
-    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `alarms` and `own`.
+    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `shown` and `own`.
     """
 
     def __init__(self, me: str, name: str, now: float, has_command: bool, stored: Iterable[AlarmChange] = ()) -> None:
@@ -73,8 +74,10 @@ class AlarmTracker:
         self.ledger.merge(stored)
         self.alarms = self.ledger.raised()
         """These are the present alarms of all members."""
+        self.shown = self.alarms
+        """These are the same alarms for this node's operator: those of all other observers are joined."""
         self.own: list[ClusterAlarm] = []
-        """These are the alarms that this node has found itself."""
+        """These are the alarms that this node has found itself, likewise."""
         self.report = _Report(alarms=[], links=[], has_command=has_command, announcer="", digest=self.ledger.digest)
         """This is the node's own report."""
         self._reports: dict[str, _Report] = {}
@@ -145,10 +148,12 @@ class AlarmTracker:
 
         # Find the alarms for this node's own report.
         found = list(conditions.of_node(sample, self.alarms))
-        for peer in up:
+        # Observers do not need each other, so a fault of a link between two of them is no alarm.
+        needed = peers - set(sample.observers) if self._me in sample.observers else peers
+        for peer in sorted(needed - unheard):
             losses = self._count_losses(sample, peer, before)
             found += conditions.of_link(sample, peer, losses)
-        found += [conditions.of_silence(sample, peer) for peer in sorted(slow)]
+        found += [conditions.of_silence(sample, peer) for peer in sorted(slow - set(sample.observers))]
         found += self._find_progress(sample, reports, down, full)
         reported = self._reported.step(now, found, self.alarms)
         heard = sorted(sample.links.keys() & self._direct.keys())
@@ -157,7 +162,9 @@ class AlarmTracker:
 
         # Every node derives these alarms for itself. If they were passed on, they would be stale after a partition.
         derived = self._derived.step(now, conditions.of_quorum(sample, down, full), self.alarms)
-        self.own = reported + derived
+        observers = {name for member, name in sample.names.items() if member in sample.observers}
+        other_observers = observers - {sample.name}
+        self.own = list(join_observers(reported + derived, other_observers).values())
 
         # Join the alarms of all members.
         overdue_reports = [self._reports[each] for each in sorted(slow & self._reports.keys())]
@@ -165,9 +172,10 @@ class AlarmTracker:
         everywhere = [ClusterAlarm(*row) for report in known_reports for row in report.alarms] + derived
         silent = peers - reports.keys() - set(sample.older)
         self.alarms = self._undecided(sample, silent) | {each.key: each for each in everywhere}
+        self.shown = join_observers(self.alarms.values(), other_observers)
 
         # Announce only if all reports agree, and no peer's first report is still awaited.
-        announcer = _choose_announcer(reports) if sample.names else ""
+        announcer = _choose_announcer(reports, sample.observers) if sample.names else ""
         self.report = self.report._replace(announcer=announcer, digest=self.ledger.digest)
         reports[self._me] = self.report
         votes = {(each.announcer, each.digest) for each in reports.values() if each.announcer}
@@ -175,7 +183,7 @@ class AlarmTracker:
         awaited = silent - unheard
         if not is_chosen or awaited:
             return []
-        return self._announce()
+        return self._announce(join_observers(self.alarms.values(), observers))
 
     def _note_links(self, sample: NodeSample, before: float) -> None:
         """Note the present links, and forget old links and messages. `before` is the time of the last step."""
@@ -270,11 +278,11 @@ class AlarmTracker:
                 undecided[key] = alarm
         return undecided
 
-    def _announce(self) -> list[AlarmChange]:
-        """Enter the alarms that have ended or begun in the ledger, and return these changes."""
+    def _announce(self, alarms: Mapping[Key, ClusterAlarm]) -> list[AlarmChange]:
+        """Enter in the ledger what has ended or begun, given the present `alarms`, and return these changes."""
         raised = self.ledger.raised()
-        ended = [each for key, each in raised.items() if key not in self.alarms and not self._derived.is_present(key)]
-        begun = [each for key, each in self.alarms.items() if key not in raised]
+        ended = [each for key, each in raised.items() if key not in alarms and not self._derived.is_present(key)]
+        begun = [each for key, each in alarms.items() if key not in raised]
         if self._now - self._started < limits.DOWN_SECONDS:
             begun = []  # The node has just started, and its stored alarms may have ended while it was down.
         room = limits.ALARMS - len(raised)
@@ -283,11 +291,11 @@ class AlarmTracker:
         return changes
 
 
-def _choose_announcer(reports: Mapping[str, _Report]) -> str:
+def _choose_announcer(reports: Mapping[str, _Report], observers: Collection[str]) -> str:
     """Return the member that should announce, by rule 3 at the head of this module."""
 
-    def rank(member: str) -> tuple[bool, bool, str]:
+    def rank(member: str) -> tuple[bool, bool, bool, str]:
         report = reports[member]
-        return not report.has_command, report.is_full, member
+        return not report.has_command, report.is_full, member in observers, member
 
     return min(reports, key=rank)

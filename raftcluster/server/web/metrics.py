@@ -79,6 +79,8 @@ class _Scrape:
         linked = sum(row["linked"] for row in rows if row["id"] in voters)
         yield self._metric("voters", "Members that vote.", len(voters))
         yield self._metric("spare_voters", "Linked voters beyond the quorum.", linked - len(voters) // 2 - 1)
+        observers = {row["name"]: 1 for row in rows if row["role"] == "observer"}
+        yield self._metric("member_is_observer", "1 for each member that never votes.", observers, "member")
         columns: list[tuple[str, str, Literal["linked", "round_trip", "trails_by", "clock_skew"]]] = [
             ("member_linked", "1 if the node has a link to the member.", "linked"),
             ("member_round_trip_seconds", "The last ping on the link.", "round_trip"),

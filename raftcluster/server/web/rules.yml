@@ -19,7 +19,7 @@ groups:
           description: "Its checks are answered as on_unavailable says. Start a majority of the voters, or repair the network."
 
       - alert: RaftclusterMemberDown
-        expr: max by (cluster, member) ((raftcluster_member_linked == 0) and on (cluster, node) (raftcluster_is_leader == 1))
+        expr: max by (cluster, member) ((raftcluster_member_linked == 0) and on (cluster, node) (raftcluster_is_leader == 1)) unless on (cluster, member) raftcluster_member_is_observer
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import PushFailed
+from raftcluster.hosts.deployment import is_named
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.installation.enrolment import TTL_SECONDS, enrol
 from raftcluster.hosts.installation.paths import HostPaths
@@ -55,6 +56,19 @@ class Joining:
 def work(name: str, joining: str) -> Work:
     target = TargetHost(name, Joining(name), replace(FACTS, root=True), HostPaths())
     return Work(target, enter=True, left=[InstallStep.ENTER], found=InstalledState(begun=True, joining=joining))
+
+
+def test_an_observer_is_invited_as_one() -> None:
+    member = Member()
+    observer = work("mx3", "")
+    observer.is_observer = True
+    enrol(Rollout(ARTEFACT, "", lambda host, text: None), [observer], WHERE, member.command, None)
+    assert member.asked == [["invite", "mx3", *INVITED, "--observer"]]
+
+
+@pytest.mark.parametrize(("typed", "fits"), [("ann@Web1:9000", True), ("192.0.2.7", True), ("web2", False)])
+def test_an_observer_may_be_named_like_any_host(typed: str, fits: bool) -> None:
+    assert is_named(Candidate("web1.example.org", ("192.0.2.7",), aliases=("web1",)), [typed]) is fits
 
 
 @pytest.mark.parametrize(

@@ -250,6 +250,13 @@ def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
     assert unready({"mx1": one, "mx2": {**two, "storage": "full"}}) == "mx2: see its status"
 
 
+def test_an_upgrade_waits_only_for_the_observers_that_it_upgrades() -> None:
+    leader = status("mx1", "leader")
+    leader["members"].append({"id": "web1", "name": "web1", "role": "observer", "linked": False, "trails_by": None})
+    assert unready({"mx1": leader}) == ""
+    assert unready({"mx1": leader, "web1": status("web1", "observer")}) == "mx1 is not linked with web1"
+
+
 # --- the password's way to ssh
 
 

@@ -23,6 +23,9 @@ let round = 0; // An answer is dropped if another round has begun meanwhile.
 
 const clock = (seconds) => new Date(1000 * seconds).toLocaleTimeString();
 const worst = (alarms) => Math.max(0, ...alarms.map((each) => LEVELS.indexOf(each.level)));
+const isObserver = (member) => member.role === "observer";
+const observersLinked = (observers) =>
+  `${observers.filter((each) => each.linked).length} of ${count(observers.length, "observer")} linked`;
 
 // --- parts of the page
 
@@ -44,7 +47,9 @@ function showSummary(own, members) {
   const level = Math.max(worst(overview.alarms), members.every((each) => ["up", "older"].includes(each.state)) ? 0 : 1);
   const spare = linked > quorum ? `${linked - quorum} may fail` : "the next failure ends the quorum";
   const headline = ["All is well", "Working, but needs attention", "Needs attention now"][level];
-  showHeadline(LEVELS[level], headline, `${leader.name} leads. ${votes}: ${spare}.`);
+  const observers = members.filter(isObserver);
+  const observing = observers.length ? ` ${observersLinked(observers)}.` : "";
+  showHeadline(LEVELS[level], headline, `${leader.name} leads. ${votes}: ${spare}.${observing}`);
 }
 
 function showAlarms(members) {
@@ -77,7 +82,7 @@ function memberDetails(member, leader) {
   const days = status.certificate_days;
   const lag = leader?.status.members.find((each) => each.id === id)?.trails_by;
   const links = status.members
-    .filter((each) => each.id !== id)
+    .filter((each) => each.id !== id && !isObserver(each))
     .map(({ name, linked, round_trip }) => {
       const state = !linked ? "down" : round_trip === null ? "up" : `${number(1000 * round_trip)} ms`;
       return [`Link to ${name}`, state, linked ? "" : "critical"];
@@ -96,11 +101,24 @@ function memberDetails(member, leader) {
   return links.length ? [own, facts(links)] : [own];
 }
 
+// There may be dozens of observers, so they share one card, with a line for each.
+function observersCard(observers) {
+  const lines = observers.map(({ name, state, status }) => {
+    const [level, word] = ABSENCES[state] ?? [];
+    const codes = status?.cluster_alarms.filter((each) => each.subject === name).map((each) => each.code) ?? [];
+    return [name, word ?? (codes.join(", ") || "up"), (word ? level !== "ok" : codes.length) ? "warning" : ""];
+  });
+  const heading = html("div", { class: "heading" }, html("h3", {}, "Observers"));
+  return html("li", { class: "card" }, heading, html("p", {}, observersLinked(observers)), facts(lines));
+}
+
 function showMembers(members) {
   const leader = members.find((each) => each.status?.role === "leader");
+  const observers = members.filter(isObserver);
+  const withCard = members.filter((each) => !isObserver(each) || each.id === overview.node);
   show(
     "members",
-    ...members.map((member) => {
+    ...withCard.map((member) => {
       const health = LEVELS[worst(overview.alarms.filter((each) => each.subject === member.name))];
       const [level, word, absence] = ABSENCES[member.state] ?? [health, health === "ok" ? "up" : health];
       return html(
@@ -116,6 +134,7 @@ function showMembers(members) {
         ...(absence ? [html("p", {}, absence)] : memberDetails(member, leader)),
       );
     }),
+    ...(observers.length ? [observersCard(observers)] : []),
   );
 }
 

@@ -1,0 +1,48 @@
+"""Decides when a leader sends its log to the members that never vote. This module does no input or output.
+
+No commit needs an observer, but each append costs the leader as much as one to a voter. So observers are left out of
+the rounds for the voters, and get many entries in one append. Only an observer at which a caller waits is served as
+soon as there is something to tell it. This delays messages and changes none, so it has no bearing on safety.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from typing import Final
+
+OBSERVER_SECONDS: Final = 0.1
+"""An observer without callers gets an append after this long. It needs no heartbeats, since it never campaigns."""
+OBSERVER_ENTRIES: Final = 16
+"""It gets one sooner after this many entries. Even the largest ones then fit its link's queue and the kept log."""
+
+
+class ObserverPace:
+    """Tracks which observers are due for an append. Runs on the tick thread."""
+
+    def __init__(self) -> None:
+        self._round_at = float("-inf")
+        """At this time all observers are due."""
+        self._round_index = 0
+        """The log ended here when all observers were last due."""
+        self._awaited: dict[str, int] = {}
+        """Maps an observer to the last index for which a caller there waits."""
+        self._told: dict[str, int] = {}
+        """Maps an observer to the commit index that it was last sent. If that append is lost, the next round has it."""
+
+    def expedite(self, observer: str, index: int) -> None:
+        """Make `observer` due at each commit up to `index`."""
+        self._awaited[observer] = max(index, self._awaited.get(observer, 0))
+
+    def take_due(self, observers: Set[str], now: float, last_index: int, commit_index: int) -> Set[str]:
+        """Return those of the `observers` that are due. The caller must send each of them an append now."""
+        # A round takes a while. So it lets an entry that is in flight be committed first, unless that takes long.
+        round_at = self._round_at if commit_index == last_index else self._round_at + OBSERVER_SECONDS / 2
+        if now >= round_at or last_index - self._round_index >= OBSERVER_ENTRIES:
+            self._round_at = now + OBSERVER_SECONDS
+            self._round_index = last_index
+            self._awaited = {each: index for each, index in self._awaited.items() if index > commit_index}
+            self._told = dict.fromkeys(observers, commit_index)
+            return observers
+        due = {each for each, index in self._awaited.items() if min(index, commit_index) > self._told.get(each, 0)}
+        self._told.update(dict.fromkeys(due, commit_index))
+        return due

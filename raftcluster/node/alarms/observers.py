@@ -1,0 +1,56 @@
+"""Joins the alarms of observers, so that dozens of them make one warning of each kind.
+
+Members find and exchange an observer's alarms like any other. They are joined only where an operator gets them: in the
+status, in events and in announcements. This module does no input or output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from raftcluster.node.alarms.alarm import ClusterAlarm, Key
+from raftcluster.node.alarms.debouncer import to_line
+
+NAMES_SHOWN: Final = 5
+"""A text about many observers names this many of them."""
+
+
+def some_names(names: Collection[str]) -> str:
+    """Return the first few of the `names`, and the number of the others."""
+    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
+    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
+
+
+def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -> dict[Key, ClusterAlarm]:
+    """Return the `alarms`, with one warning in place of all that have the same code and concern the named `observers`.
+
+    The key of that warning does not depend on which observers it concerns, so it is announced once.
+    """
+    joined: dict[Key, ClusterAlarm] = {}
+    by_code: dict[str, dict[str, ClusterAlarm]] = {}
+    for alarm in alarms:
+        concerned = [name for name in alarm.subject.split(" and ") if name in observers]
+        for name in concerned:
+            by_code.setdefault(alarm.code, {}).setdefault(name, alarm)
+        if not concerned:
+            joined[alarm.key] = alarm
+    for code, by_name in by_code.items():
+        warning = _down(by_name) if code == "member-down" else _alike(code, by_name)
+        joined[warning.key] = warning._replace(text=to_line(warning.text))
+    return joined
+
+
+def _down(names: Collection[str]) -> ClusterAlarm:
+    who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
+    text = f"{who} down or unreachable: {some_names(names)}; the quorum does not depend on observers"
+    remedy = "start them, or check the way to them; for one that is gone for good: raftcluster members remove NAME"
+    return ClusterAlarm("observers-down", "", text, remedy)
+
+
+def _alike(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
+    first, *others = sorted(by_name)
+    example = by_name[first]
+    # The example comes last, because a text that is too long for a message loses its end.
+    who = f"the observers {some_names(by_name)}, for example" if others else f"the observer {first}"
+    return ClusterAlarm(f"observers-{code}", "", f"at {who}: {example.text}", example.remedy)

@@ -1,0 +1,92 @@
+"""The alarms of a cluster with many observers, on a virtual clock and network."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import combinations
+from typing import Any
+
+import pytest
+
+from raftcluster.node.alarms.conditions import NodeSample
+from raftcluster.node.alarms.tracker import AlarmTracker
+
+VOTERS = ["mx1", "mx2", "mx3"]
+OBSERVERS = [f"app{number}" for number in range(1, 8)]
+NAMES = {name: name for name in (*VOTERS, *OBSERVERS)}
+
+
+class World:
+    """Members whose ids are their names."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.trackers = {name: AlarmTracker(name, name, self.now, has_command=True) for name in NAMES}
+        self.up = set(NAMES)
+        self.cut: set[frozenset[str]] = set()
+        self.faults: dict[str, dict[str, Any]] = {}
+        self.announcers: set[str] = set()
+        assert self.run(8) == []
+
+    def run(self, seconds: int) -> list[str]:
+        """Let time pass, and return the announcements."""
+        found = []
+        for _ in range(seconds):
+            self.now += 1
+            for name in sorted(self.up):
+                links = {peer: 0.001 for peer in self.up - {name} if frozenset({name, peer}) not in self.cut}
+                sample = NodeSample(name, NAMES, VOTERS, "mx1", links, observers=OBSERVERS)
+                for change in self.trackers[name].step(self.now, replace(sample, **self.faults.get(name, {}))):
+                    found.append("-+"[change.is_raised] + change.alarm.title)
+                    self.announcers.add(name)
+                for peer in links:
+                    self.trackers[peer].receive(self.now, self.trackers[name].message(peer))
+        return sorted(found)
+
+    def shown(self, name: str) -> list[str]:
+        return sorted(f"{each.level} {each.title}" for each in self.trackers[name].shown.values())
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+def test_all_observers_down_are_one_warning_that_a_voter_announces(world: World) -> None:
+    world.up.remove("app7")
+    assert world.run(10) == ["+observers-down"]
+    world.up = set(VOTERS)
+    assert world.run(10) == []
+    assert world.shown("mx2") == ["warning observers-down"]
+    text = world.trackers["mx2"].shown["observers-down", ""].text
+    assert text.startswith("7 observers are down or unreachable: app1, app2, app3, app4, app5 and 2 more")
+    world.up = set(NAMES)
+    assert world.run(10) == ["-observers-down"]
+    assert world.announcers == {"mx1"}
+
+
+def test_a_critical_alarm_of_observers_is_critical_only_there(world: World) -> None:
+    world.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
+    assert world.run(8) == ["+observers-storage"]
+    assert world.shown("mx1") == ["warning observers-storage"]
+    assert world.shown("app3") == ["critical storage app3", "warning observers-storage"]
+
+
+def test_links_between_observers_are_no_alarm_and_those_to_a_voter_are_one(world: World) -> None:
+    world.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
+    assert world.run(25) == []
+    world.cut = {frozenset({"mx3", each}) for each in OBSERVERS}
+    assert world.run(25) == ["+observers-link-down"]
+
+
+def test_observers_neither_keep_a_quorum_nor_are_blamed_for_its_loss(world: World) -> None:
+    world.up -= {"mx2", "mx3", "app7"}
+    assert world.run(14) == ["+member-down mx2", "+member-down mx3", "+no-quorum", "+observers-down"]
+    assert "app7" not in world.trackers["mx1"].shown["no-quorum", ""].text
+
+
+def test_an_observer_that_is_cut_off_advises_no_recovery(world: World) -> None:
+    world.cut = {frozenset({"app1", each}) for each in NAMES}
+    world.run(14)
+    assert world.shown("mx1") == ["warning observers-down"]
+    assert "recover" not in world.trackers["app1"].shown["no-quorum", ""].remedy
