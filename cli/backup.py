@@ -253,4 +253,6 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     rejoin = f"raftcluster rejoin --invited ADDRESS{as_typed(app)}"
     others = [f"{name} has to join again: raftcluster invite {name}, then there {rejoin}" for name in done.removed]
     by_itself = ["a host with RAFTCLUSTER_PEERS joins by itself once its data directory is empty"] if others else []
+    if done.possible_loss:
+        progress(f"warning: {done.possible_loss}")
     output.result(asdict(done), "\n".join([begun, *others, *by_itself]))

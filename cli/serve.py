@@ -92,6 +92,12 @@ class _WithVariables(click.Command):
 @click.option("--advertise", type=Address(), help="New address at which other nodes reach this one; they are informed.")
 @click.option("--arbiter/--no-arbiter", default=None, help="Make this node an arbiter, as `join` does, or end that.")
 @click.option(
+    "--give-up-vote/--keep-vote",
+    default=True,
+    show_default=True,
+    help="As one of two voters, give up the vote before a stop, so that the other one goes on alone.",
+)
+@click.option(
     "--nameserver",
     "nameservers",
     multiple=True,
@@ -118,7 +124,7 @@ def serve(
     """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
 
     At the start it prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it stops,
-    a leader transfers leadership.
+    a leader transfers leadership, and one of two voters gives up its vote until it is back.
 
     Each option has a variable, which the service reads from /etc/default/raftcluster. An option overrides its variable,
     and an empty variable counts as unset. A misspelt variable raises the alarm `variables`.

@@ -44,6 +44,7 @@ class Service(CoreService[Node]):
         product: str = PRODUCT,
         notify: bool = False,
         dedicated: bool = False,
+        give_up_vote: bool = False,
         ready_seconds: float = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
@@ -61,6 +62,7 @@ class Service(CoreService[Node]):
             product: As for `Node.open`.
             notify: Report to systemd when all parts listen.
             dedicated: The process runs nothing else, so set malloc, the garbage collector and the limit of open files.
+            give_up_vote: Call `Node.give_up_vote` before the stop, so that the other of two voters goes on alone.
             ready_seconds: As for `Node.open`.
             settings: As for `Node.open`.
 
@@ -104,6 +106,7 @@ class Service(CoreService[Node]):
             join=join_as_this_program,
             notify=notify,
             dedicated=dedicated,
+            give_up_vote=give_up_vote,
         )
 
     def _open_node(self) -> Node:

@@ -92,8 +92,10 @@ class RollbackDetector:
         self._now = replica.ports.now
         self.handlers: dict[str, Callable[[str, Message], None]] = {}
         """Maps a type of message to the function that receives it from admitted peers, in the replica's place."""
-        self.on_step: Callable[[], None] = lambda: None
-        """Is called after each step of the replica."""
+        self.on_step: list[Callable[[], None]] = []
+        """These are called after each step of the replica."""
+        self.on_link_down: Callable[[str], None] = lambda peer: None
+        """Receives each peer whose link has ended."""
         self._links: dict[str, _Link] = {}
         """Holds every link, whether the replica may use it or not."""
         self._unsent: set[str] = set()
@@ -136,6 +138,7 @@ class RollbackDetector:
         self._links.pop(peer, None)
         self._unsent.discard(peer)
         self._replica.link_down(peer)
+        self.on_link_down(peer)
 
     def can_send(self, peer: str, kind: str) -> bool:
         """Return True if `peer` is linked and understands `kind`, which is one of `messages.ADDED`."""
@@ -302,7 +305,8 @@ class RollbackDetector:
         reason = self.evidence.excluded.get(self._me)
         if reason is None:
             self._replica.step()
-            self.on_step()
+            for on_step in self.on_step:
+                on_step()
             for peer, link in self._links.items():
                 if link.digests:
                     self._compare(peer, link)

@@ -130,7 +130,7 @@ class TableComparer:
 
         rollback_detector.handlers["compare"] = self._on_compare
         rollback_detector.handlers["digests"] = self._on_digests
-        rollback_detector.on_step = self._step
+        rollback_detector.on_step.append(self._step)
         observer = replica.observer
         self._former_on_applied = observer.on_applied
         observer.on_applied = self._on_applied

@@ -33,6 +33,7 @@ from raftcluster.membership.destruction_recorder import DestructionRecorder
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.manifest_chain import signers
 from raftcluster.membership.manifests import majority
+from raftcluster.membership.removal import Quorum, check_nobody_away
 from raftcluster.membership.tombstone import Archive, DestructionStatement, find_tombstone
 from raftcluster.storage.directory import DataDirectory, archive, refusals
 from raftcluster.transport.handshake import JOIN
@@ -60,6 +61,7 @@ class ClusterDestruction:
         directory: DataDirectory,
         open_stream: Callable[[str, str], Stream],
         outlet: SystemLog,
+        quorum: Callable[[], Quorum],
         notes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """`notes` returns what the node's extensions tell the operator."""
@@ -67,6 +69,7 @@ class ClusterDestruction:
         self._directory = directory
         self._open_stream = open_stream
         self._outlet = outlet
+        self._quorum = quorum
         self._notes = notes
 
     def destroy(
@@ -81,7 +84,11 @@ class ClusterDestruction:
 
         Raises:
             Rejected: The cluster has another name, or there are other members and `every_node` is not set.
+                Or one of two voters has given up its vote, so that it could not sign (code `endorsement-needed`).
         """
+        view = read(self._host)
+        if view.destruction is None:
+            check_nobody_away(view, self._quorum(), "the tombstone")
         command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
         return str(administer(self._host, command, author, reason))
 

@@ -26,7 +26,7 @@ from raftcluster.membership.features import Feature, listed
 from raftcluster.membership.member_commands import ADDRESSES, RENAME_MEMBER
 from raftcluster.membership.product import FEATURE as RENAME_PRODUCT
 from raftcluster.membership.records import ClusterFacts, Invitation, Member, product_name, rejected
-from raftcluster.membership.removal import Quorum
+from raftcluster.membership.removal import Quorum, check_nobody_away
 from raftcluster.membership.tables import ClusterTables, ClusterView, check_address, check_name
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
@@ -352,6 +352,8 @@ class Members:
             view = read(self._host)
             quorum = self._quorum()
             names = {each.node_id: each.name for each in view.members.values()}
+            if member.role == "voter":
+                check_nobody_away(view, quorum, "the removal of a voter")
             quorum.check_removal(member.node_id, names)
             named = view.head.content().voters if view.head is not None else ()
             awake = [each.node_id for each in view.live().values() if not each.asleep_since]

@@ -241,7 +241,8 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
     if coming is not None:
         actions += _advance(view, coming, local)
     elif (view.aborted == 0 or view.time - view.aborted >= RETRY_MS) and renewal_reason(view, local):
-        actions.append(Renew())
+        if not view.away(local.voters):  # The chain still names that member, so nothing can be endorsed without it.
+            actions.append(Renew())
     if coming is None and view.amendment is None and view.head is not None:
         known = view.head.content().voters
         if promotion.wanted_voters(known, view.live().values()) != known:

@@ -106,6 +106,17 @@ class Quorum:
         return ", ".join(sorted(names.get(each, each) for each in nodes - self.up))
 
 
+def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
+    """Raise `Rejected` if one of two voters has given up its vote. `change` names what needs the consent of both."""
+    for member in view.away(quorum.voters):
+        raise rejected(
+            "endorsement-needed",
+            f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
+            subject=member.name,
+            remedy="start it, and try again when it votes; if it is gone for good: raftcluster recover",
+        )
+
+
 # ---- commands
 
 

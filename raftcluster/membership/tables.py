@@ -4,7 +4,7 @@ one moment."""
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final, Self, TypeVar
@@ -109,6 +109,10 @@ class ClusterTables:
     def observers(self) -> set[str]:
         """Return the node ids of the observers."""
         return {each.node_id for each in self.members().values() if each.role == "observer"}
+
+    def member(self, node_id: str) -> Member | None:
+        """The member with this id, even if it was removed."""
+        return self._read(MEMBERS, node_id.encode(), Member)
 
     def members(self) -> dict[str, Member]:
         """All members by node id, removed ones included."""
@@ -342,6 +346,15 @@ class ClusterView:
     def awaited(self) -> set[str]:
         """Return the members that the pending generation waits for: all that take part, except for the observers."""
         return set() if self.pending is None else set(self.pending.members) - self.observers()
+
+    def away(self, voters: Collection[str]) -> list[Member]:
+        """Return the member that has given up its vote for a stop, if the engine's `voters` have none but its partner.
+
+        The result has one member at most. `raftcluster.node.planned_stop` describes this state.
+        """
+        by_row = [each for each in self.members.values() if each.role == "voter"]
+        absent = [each for each in by_row if each.node_id not in voters and each.node_id != self.removing]
+        return absent if len(voters) == 1 and len(by_row) == 2 and len(absent) == 1 else []
 
     def certified_removed(self) -> list[str]:
         """Names of removed members that still have a certificate of the generation in force."""

@@ -77,7 +77,7 @@ class NodeMembership:
         resolve = invitation_resolver(facts)
         self.members = Members(host, resolve, voters.quorum, self._on_moved, features, self._on_renaming)
         self.tokens = Tokens(host)
-        self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, destroy_notes)
+        self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)
 
         # These parts answer the hosts that want to join.
         self._inviter = Inviter(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None

@@ -15,9 +15,16 @@ _MIGRATE: Final = (
 )
 
 
-def no_leader(name: str, seconds: float, mesh: Mesh) -> Unavailable:
-    """Return the error for the node `name`. If members run but refuse its links, it names them and their reason."""
+def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unavailable:
+    """Return the error for the node `name`. If members run but refuse its links, it names them and their reason.
+
+    `partner` is the name of the only voter, if this node has given up its vote.
+    """
     refusals = mesh.refused_links()
+    if partner and not refusals:
+        text = f"no leader: {name} gave up its vote when it stopped, and waits for {partner}, which has later data"
+        remedy = f"start {partner}; if its disk is lost: raftcluster recover"
+        return Unavailable(text, subject=name, remedy=remedy)
     if not refusals:
         return Unavailable(f"no leader within {seconds:g} s", subject=name, remedy=_START)
     members_by_reason: dict[str, list[str]] = {}

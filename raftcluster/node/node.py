@@ -62,6 +62,7 @@ from raftcluster.node.leader_view import LeaderView
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.no_leader import no_leader
 from raftcluster.node.overview import Overview
+from raftcluster.node.own_vote import OwnVote
 from raftcluster.node.replication import Replication
 from raftcluster.node.status import match_indexes, member_row, node_status
 from raftcluster.node.storage import NodeStorage
@@ -292,6 +293,7 @@ class CoreNode(Closing):
         self.tokens = self._membership.tokens
         self.certs = self._membership.certs
         self.teardown = self._membership.destruction
+        self._vote = OwnVote(self._runtime, self._replica, self._exclusions.rollback_detector)
 
     def _build_verification(self) -> None:
         """Build the comparison of all members' tables, which `verify` begins."""
@@ -420,7 +422,7 @@ class CoreNode(Closing):
                     text = f"the node has stopped: {failure.message}"
                     raise Unavailable(text, subject=self.name, remedy=failure.remedy) from error
                 if time.monotonic() >= end:
-                    raise no_leader(self.name, seconds, self.mesh) from error
+                    raise no_leader(self.name, seconds, self.mesh, self._vote.awaited_partner()) from error
                 self._leader_view.changed.wait(min(0.05, _seconds_until(end)))
 
     def _catch_up(self, end: float) -> None:
@@ -450,7 +452,7 @@ class CoreNode(Closing):
         Until a new member votes, the cluster tolerates fewer failures than its operator counts on.
         """
         with suppress(RaftclusterError):  # The node was ready; the caller's next call reports a new error.
-            while self.members.get(self.id).role == "learner":
+            while self.members.get(self.id).role == "learner" or self._vote.is_away():
                 if time.monotonic() >= end:
                     log.warning("%s does not vote yet: see `raftcluster status` before you stop a member", self.name)
                     return
@@ -465,6 +467,20 @@ class CoreNode(Closing):
                 return
             self._rest(0.005)
             view = self._runtime.query("cluster", ClusterView.read)
+
+    def give_up_vote(self) -> bool:
+        """Prepare `close` on one of two voters, so that the other one goes on alone.
+
+        The node hands the leadership over and leaves the voters. It works on until `close`, and gets its vote back
+        after its next start, once it has caught up. With any other number of voters, the call does nothing. It takes
+        at most about ten seconds, and logs the reason if one of two voters stops in another way.
+
+        Returns:
+            True if the other voter has confirmed that it decides without this node.
+        """
+        return self._vote.give_up()
+
+    agive_up_vote = twin(give_up_vote)
 
     def close(self) -> None:
         """Stop the node: hand the leadership over, write the last checkpoint, and end all threads.

@@ -64,6 +64,7 @@ class CoreService(ABC, Generic[NodeT]):
         join: Callable[..., object],
         notify: bool,
         dedicated: bool,
+        give_up_vote: bool,
     ) -> None:
         """`join` is `raftcluster.join` with the program's own arguments. The others are those of `Service`."""
         self._path = Path(path)
@@ -77,6 +78,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._join = join
         self._supervisor = Supervisor() if notify else None
         self._is_dedicated = dedicated
+        self._gives_up_vote = give_up_vote
         self._stop: SimpleQueue[bool] = SimpleQueue()
         self._running = ExitStack()
         self._worker_server: WorkerServer | None = None
@@ -102,6 +104,8 @@ class CoreService(ABC, Generic[NodeT]):
             for extension in self.node.extensions:
                 starting.enter_context(extension.serving(self._wait_for_quorum))
             self._is_started = True
+            if self._gives_up_vote:  # This comes first at the stop, so the servers answer while it lasts.
+                starting.callback(self.node.give_up_vote)
             if self._supervisor is not None:
                 self._supervisor.notify("READY=1")
                 starting.callback(self._supervisor.notify, "STOPPING=1")

@@ -10,9 +10,10 @@ from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.transport.certificates import LEAF_DAYS
 from tests.simulation.network import Network
 from tests.simulation.process import Process
-from tests.simulation.profiles import Options
+from tests.simulation.profiles import STOPS, Options
 from tests.simulation.replacement import Replacement
 from tests.simulation.residents import Residents
+from tests.simulation.stops import Stops
 from tests.simulation.world import World
 
 DAY: Final = 86_400.0
@@ -76,6 +77,8 @@ class Faults:
         self._over = False
         self._names = list(processes)
         self._replacements: list[Replacement] = []
+        self.stops: Stops | None = None
+        """This is set in runs with planned stops."""
         self.harmed: set[str] = set()
         """Processes from which no progress is expected."""
 
@@ -90,7 +93,10 @@ class Faults:
             kind = self._world.random.choice(self._options.faults)
             self._world.counts["faults"] += 1
             self._world.tell("", f"-- {kind}")
-            getattr(self, "_" + kind.replace(" ", "_"))()
+            if self.stops is not None and kind in STOPS:
+                self.stops.begin(kind)
+            else:
+                getattr(self, "_" + kind.replace(" ", "_"))()
             if not self._options.lasting:
                 self._world.after(self._world.random.expovariate(self._options.faults_per_second), self._next)
 

@@ -12,6 +12,8 @@ from raftcluster.consensus.ports import Observer, Ports
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import StorageFailed
 from raftcluster.machine import StateMachine
+from raftcluster.node import planned_stop
+from raftcluster.node.planned_stop import PlannedStop
 from raftcluster.storage.ports import Chunk, Entry
 from tests.simulation.checker import Checker
 from tests.simulation.disk import Disk
@@ -84,6 +86,9 @@ class Process:
         self._wiped = False
         self.resident: Resident | None = None
         """Its part of the cluster's record, in runs that have one."""
+        self.make_planned_stop: Callable[[Replica], PlannedStop] | None = None
+        """This is set in runs with planned stops."""
+        self.planned_stop: PlannedStop | None = None
 
     # ---- life
 
@@ -156,6 +161,8 @@ class Process:
             self.checker.violate("empty disk", f"{self.name} takes part again under its old id")
         if self.resident is not None:
             self.resident.started()
+        if self.make_planned_stop is not None:
+            self.planned_stop = self.make_planned_stop(self.replica)
         engine = self.replica.engine
         world.tell(self.name, f"starts: term {engine.term}, commit {engine.commit_index}, applied {engine.applied}")
         disk.kick()
@@ -254,6 +261,8 @@ class Process:
             self._step_within(self.paused_until - self.world.time)
             return
         self.run(self.replica.step)
+        if self.planned_stop is not None:
+            self.run(self.planned_stop.step)
         if self.up:
             random = self.world.random
             slow = self.slow_until > self.world.time
@@ -289,13 +298,18 @@ class Process:
         if self.replica is not None:
             if self.resident is not None:
                 self.resident.link_down(peer)
+            if self.planned_stop is not None:
+                self.planned_stop.on_link_down(peer)
             self.run(partial(self.replica.link_down, peer))
             self.wake()
 
     def receive(self, peer: str, message: Message, note: object) -> None:
         if self.replica is not None:
             self.checker.receives(self, peer, message, note)
-            self.run(partial(self.replica.deliver, peer, message))
+            if self.planned_stop is not None and message["type"] == planned_stop.MESSAGE:
+                self.planned_stop.on_message(peer, message)
+            else:
+                self.run(partial(self.replica.deliver, peer, message))
             self.wake()
 
     def _send(self, peer: str, message: Message) -> bool:

@@ -23,6 +23,7 @@ PARTITIONS: Final = (
 )
 CRASHES: Final = ("crash", "crash", "crash the leader", "strike")
 SLOWNESS: Final = ("slow", "pause", "slow processor")
+STOPS: Final = ("stop", "stop", "stop", "stop both", "stop in turn")
 
 
 HEALED_SECONDS: Final = 40.0
@@ -62,6 +63,8 @@ class Options:
     """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `residents`."""
     destroyed: bool = False
     """Whether the cluster is dismantled in the end."""
+    stops: bool = False
+    """Whether processes give up their votes at planned stops. Needs `residents`."""
     objects: bool = False
     """Whether the clients use a `Dict`, a `Counter` and a `Queue`, and nothing else."""
     batches: bool = False
@@ -276,6 +279,31 @@ def _renewal(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _stops(random: Random) -> Options:
+    """Two hosts, and sometimes three, are stopped in turn and at once. One of two gives up its vote before.
+
+    A third of the runs have no other fault. The others have crashes, broken links, full disks, renewals of the
+    certificates and removals too.
+    """
+    options = replace(_members(random), dated=True, stops=True, operations_per_second=4.0, seconds=10.0, sweep=2.0)
+    options = replace(options, spares=random.choice((1, 1, 1, 2)))
+    if random.random() < 1 / 3:
+        return replace(options, faults=STOPS, strikes=False, disks=("fast",), destroyed=False, timing=Timing())
+    faults = (
+        *STOPS * 4,
+        *PARTITIONS,
+        *CRASHES,
+        "power",
+        "pause",
+        "full disk",
+        "transfer",
+        "rotate",
+        "rotate",
+        "remove",
+    )
+    return replace(options, faults=faults, faults_per_second=random.choice((1.0, 3.0)))
+
+
 def _objects(random: Random) -> Options:
     """The ready-made objects, briefly, through crashes, power cuts, partitions and snapshots."""
     options = _common(random, cut=random.random() < 0.7)
@@ -314,6 +342,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "lame": _lame,
     "members": _members,
     "renewal": _renewal,
+    "stops": _stops,
     "objects": _objects,
     "batches": _batches,
 }

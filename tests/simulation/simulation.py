@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.consensus import pysyncobj_adapter
+from raftcluster.node.planned_stop import STOP_RULES
 from raftcluster.notifications import machine as notifications_machine
 from tests.simulation import clones, damage, rollbacks
 from tests.simulation.checker import Checker
@@ -20,6 +21,7 @@ from tests.simulation.profiles import Options, options_of
 from tests.simulation.progress import Progress
 from tests.simulation.resident import DATE_CHECKS
 from tests.simulation.residents import Residents
+from tests.simulation.stops import Stops
 from tests.simulation.workload import BatchWorkload, Workload
 from tests.simulation.world import World
 
@@ -65,7 +67,7 @@ class Simulation:
         self.checker = Checker(
             self.world, self.processes, founders, machines(self.options), ring, compare, NOTIFICATIONS
         )
-        guards = [each for each in disabled if each not in DATE_CHECKS]
+        guards = [each for each in disabled if each not in DATE_CHECKS and each not in STOP_RULES]
         for name in names:
             self.processes[name] = Process(name, founders, self.world, self.options, self.checker, guards)
         self.network = Network(self.world, self.options, self.processes)
@@ -80,6 +82,8 @@ class Simulation:
         self.faults = Faults(
             self.world, self.options, self.processes, self.network, self.workload.burst, self.residents
         )
+        if self.options.stops:
+            self.faults.stops = Stops(self.world, self.processes, self.checker, disabled)
         self._founders = founders
 
     def begin(self) -> None:
@@ -161,6 +165,8 @@ class Simulation:
 
     def _wanting(self, well: list[str]) -> str:
         """What these are missing of a healthy cluster; empty when nothing is."""
+        if self.faults.stops is not None and (unfinished := self.faults.stops.unfinished()):
+            return f"{unfinished} have not stopped"
         if self.residents is not None and (wanting := self.residents.wanting() or self.residents.destroying):
             return "" if wanting is True else str(wanting)
         up = [p.replica for p in self.processes.values() if p.replica is not None and p.name in well]

@@ -88,6 +88,8 @@ def unready(statuses: Statuses) -> str:
                 continue
             if not row["linked"]:
                 return f"{status['name']} is not linked with {row['name']}"
+            if row.get("role") == "learner":  # One of two voters has given up its vote for the restart.
+                return f"{row['name']} does not vote yet"
             if row["trails_by"] is not None and row["trails_by"] > TRAILS:
                 return f"{row['name']} trails by {row['trails_by']} entries"
     troubled = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]

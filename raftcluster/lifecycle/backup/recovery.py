@@ -25,6 +25,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -127,6 +128,8 @@ class Preview:
     """The revision of the configuration that the new cluster would have."""
     unfinished: bool
     """Whether a recovery was begun here, and has to be completed by calling `backup.recover` again."""
+    possible_loss: str = ""
+    """What a recovery loses if this node had given up its vote for a stop. Otherwise this is empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +152,8 @@ class Recovered:
     """The index at which the new cluster's log begins."""
     removed: list[str]
     """The names of the members that have to join again."""
+    possible_loss: str = ""
+    """What was lost if this node had given up its vote for a stop. Otherwise this is empty."""
 
 
 def preview(
@@ -210,6 +215,7 @@ def preview(
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),
                 (directory.path / RECOVER).exists(),
+                _possible_loss(view, state, me),
             )
 
 
@@ -257,7 +263,8 @@ def recover(
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
         with StoppedNode(directory, everything, [node["founder"]], features) as state:
             decision = _decide(directory, node, state, confirm, force, [author, reason])
-            return _carry_out(directory, node, state, decision, outlet)
+            possible_loss = _possible_loss(state.view(), state, node["node_id"])
+            return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
 
 
 def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
@@ -295,7 +302,7 @@ def _decide(
             subject=name,
             remedy="recover a member, or restore a backup",
         )
-    if state.voters == {me}:
+    if _needed_voters(view, state) == {me}:
         raise rejected(
             "quorum-not-lost", f"{name} is the only voter: it needs no other member", subject=name, remedy="start it"
         )
@@ -341,15 +348,34 @@ def _has_certificate(keystore: Keystore) -> bool:
     return True
 
 
+def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
+    """Return the voters, with one that has given up its vote: no member can be replaced without its endorsement."""
+    return {*state.voters, *(each.node_id for each in view.away(state.voters))}
+
+
+def _possible_loss(view: ClusterView, state: StoppedNode, me: str) -> str:
+    """Return what a recovery here may lose because this node had given up its vote, or "" if it had not."""
+    if me not in [each.node_id for each in view.away(state.voters)]:
+        return ""
+    (partner,) = (view.members[each].name for each in state.voters)
+    last_change = datetime.fromtimestamp(state.applier.stamp / 1000, UTC)
+    return (
+        f"this node gave up its vote when it stopped, and {partner} went on alone. Its last change is from "
+        f"{last_change:%Y-%m-%dT%H:%M:%SZ}; later changes, greylist records and held mail are only on {partner}, "
+        "and a recovery here loses them"
+    )
+
+
 def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any]) -> None:
     """Raise `Rejected` if so many voters answer that they form a majority with this node."""
-    alive = _answering(view, facts.cluster_id, node) & state.voters
-    if len((alive | {node["node_id"]}) & state.voters) > len(state.voters) / 2:
+    voters = _needed_voters(view, state)
+    alive = _answering(view, facts.cluster_id, node) & voters
+    if len((alive | {node["node_id"]}) & voters) > len(voters) / 2:
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",
             (
-                f"of the {len(state.voters)} voters of cluster {facts.name}, {names} answer: "
+                f"of the {len(voters)} voters of cluster {facts.name}, {names} answer: "
                 "with this node they are a majority"
             ),
             subject=facts.name,

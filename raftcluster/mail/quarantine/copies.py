@@ -139,6 +139,10 @@ class Copies(Background):
         self._captured.add([ident])
         self.wake()
 
+    def has_unreported_captures(self) -> bool:
+        """Return True while the callbacks of `watch` have not been told of a message that this host has captured."""
+        return bool(self._captured)
+
     def close(self) -> None:
         """End the transfers and the thread. Idempotent."""
         self._closed.set()
@@ -284,8 +288,8 @@ class Copies(Background):
     def _follow_records(self) -> None:
         for ids in self._captured.batches(_ROWS):  # Their records may go again before a round has seen them.
             self._records.ids.add(ids)
-            self._captured.remove(ids)
             self._note_stored(ids)
+            self._captured.remove(ids)
         self._records.follow()
         if self._has_counted:
             self._backlog.mark_complete()

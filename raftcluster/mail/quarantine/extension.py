@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.extension import Extension, NodeContext, StreamService
@@ -62,6 +62,7 @@ class QuarantineExtension(Extension):
 
     def open(self, context: NodeContext) -> None:
         self._host = context.host
+        self._node = context.node
         self.quarantine = Quarantine(context.host, lambda feature: context.node.members.enable_feature(feature))
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
@@ -98,6 +99,12 @@ class QuarantineExtension(Extension):
             thread.start()
             self._parts.callback(thread.close)
         self._parts.callback(self.quarantine.close)  # It closes first, to wake the releases that wait.
+
+    @contextmanager
+    def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:
+        yield
+        if self.held_mail is not None and self._node.failure is None and not self._node.closed:
+            self.held_mail.hand_over()
 
     def close(self) -> None:
         self._parts.close()

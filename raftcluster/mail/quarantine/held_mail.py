@@ -96,6 +96,11 @@ class HeldMail:
         """Stop receiving. Idempotent."""
         self.receiver.close()
 
+    def hand_over(self) -> None:
+        """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
+        self.receiver.close()
+        self._only_copies.hand_over()
+
     def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
         """Hold a message and return its id. The same message is held only once, however often it is given.
 

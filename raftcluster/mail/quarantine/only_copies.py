@@ -9,6 +9,7 @@ stores answer for most of them at once.
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -24,10 +25,14 @@ from raftcluster.mail.quarantine.store import MessageStore
 
 QUARANTINE_SEARCH_SECONDS: Final = 5.0
 """At this interval a node searches for messages that no other member has."""
+HAND_OVER_SECONDS: Final = 10.0
+"""Before it stops, a service waits at most this long for the members to fetch the messages that only it has."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
 
+_HAND_OVER_PAUSE_SECONDS: Final = 0.1
+"""While a stop waits for the copies, the searches are this far apart."""
 _ASKED_AT_ONCE: Final = 1_000
 """This many messages are named in one request. For more than that, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
@@ -55,11 +60,31 @@ class OnlyCopies(Background):
         """The monotonic time at which the members are asked about `_alone` again."""
         self._known_sources: Mapping[str, str] = {}
         self._has_others = False
+        self._is_stopping = False
+        self._handed_over = threading.Event()
+        """This is set once a stop has nothing to wait for."""
         copies.watch(self._unasked.add, self._forget)
 
     def count(self) -> Count:
         """Return the messages that have been without a copy for too long. Never waits."""
         return count(self._alone) if self._has_others else Count()
+
+    def hand_over(self) -> None:
+        """Wait until each message of this host is on another member too, but at most `HAND_OVER_SECONDS`.
+
+        Call this before a stop, when no more messages come in. It waits only while a linked member runs the quarantine.
+        """
+        if self._closed.is_set() or not self._copies.sources():
+            return
+        self._is_stopping = True
+        self._wake.set()
+        if not self._handed_over.wait(HAND_OVER_SECONDS):
+            log.warning("this host stops with held messages that no other host is known to have; they stay on its disk")
+
+    def close(self) -> None:
+        """End the thread, and the wait of `hand_over`. Idempotent."""
+        self._handed_over.set()
+        super().close()
 
     def _forget(self, ids: Sequence[str]) -> None:
         """Forget messages whose record has gone. Thread: that of the copies."""
@@ -67,9 +92,16 @@ class OnlyCopies(Background):
             group.remove(ids)
 
     def _run(self) -> None:
-        while not self._closed.wait(QUARANTINE_SEARCH_SECONDS):
+        while True:
+            self._wake.wait(_HAND_OVER_PAUSE_SECONDS if self._is_stopping else QUARANTINE_SEARCH_SECONDS)
+            self._wake.clear()
+            if self._closed.is_set():
+                return
+            is_last_search = self._is_stopping and not self._copies.has_unreported_captures()
             try:
                 self._search()
+                if is_last_search and not (self._copies.sources() and (self._waiting or self._alone)):
+                    self._handed_over.set()
             except RaftclusterError as error:
                 log.debug("the search for messages without a copy has to wait: %s", error)
 

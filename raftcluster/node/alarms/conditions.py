@@ -27,7 +27,7 @@ SHARED: Final = frozenset(
 """These codes of the node's parts concern the whole cluster. Several nodes find them, but they are one alarm."""
 MEASURED: Final = frozenset(
     "member-down no-quorum disk-low certificate-expiring clock lookup link-down link-slow link-unstable".split()
-    + "storage no-leader catching-up not-receiving degraded checks-late".split()
+    + "storage no-leader catching-up not-receiving degraded checks-late one-copy".split()
 )
 """These codes come from this module, and not from the node's parts."""
 
@@ -87,6 +87,8 @@ class NodeSample:
     has_mail: bool = True
     observers: Collection[str] = ()
     """These members never vote. This node may be among them."""
+    away: Collection[str] = ()
+    """This has the one of two voters that has given up its vote for a stop, if there is one."""
 
 
 def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondition]:
@@ -96,6 +98,7 @@ def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondit
     yield from _of_certificates(sample)
     yield from _of_clocks(sample, raised)
     yield from _of_lookups(sample)
+    yield from _of_only_vote(sample)
 
 
 def _of_parts(sample: NodeSample) -> Iterator[AlarmCondition]:
@@ -168,6 +171,16 @@ def _of_lookups(sample: NodeSample) -> Iterator[AlarmCondition]:
         text = f"{sample.name} cannot look up {hosts}"
         remedy = "new links fail; mend DNS or /etc/hosts there, or raftcluster members move NAME ADDRESS:PORT"
         yield AlarmCondition(ClusterAlarm("lookup", sample.name, text, remedy), hold=limits.DOWN_SECONDS)
+
+
+def _of_only_vote(sample: NodeSample) -> Iterator[AlarmCondition]:
+    """Yield the condition of a node that decides alone, because the other of two voters has given up its vote."""
+    for member in sample.away:
+        name = sample.names.get(member)
+        if name not in (None, sample.name):
+            text = f"{name} has given up its vote for a stop, so {sample.name} has the only copy of new changes"
+            remedy = f"start {name}; it gets its vote back when it has caught up"
+            yield AlarmCondition(ClusterAlarm("one-copy", "", text, remedy))
 
 
 def of_link(sample: NodeSample, peer: str, losses: int) -> Iterator[AlarmCondition]:
@@ -283,6 +296,8 @@ def of_quorum(sample: NodeSample, down: Collection[str], full: Collection[str]) 
         causes = [f"{names[each]} is down" for each in down if each not in sample.observers]
         causes += [f"the disk of {names[each]} is full or hangs" for each in full if each not in sample.observers]
         cause = ", ".join(sorted(causes))
+        if sample.name in [names.get(each) for each in sample.away]:
+            cause += f". {sample.name} gave up its vote when it stopped, and waits for that host, which has later data"
         text = f"no quorum: {cause}; changes fail"
         if sample.has_mail:
             text += ", and mail is answered as on_unavailable says"

@@ -100,10 +100,11 @@ class NodeSampler:
             self._view = view
         voters = replica.journal.voters()
         observers = frozenset(filter(replica.engine.is_observer, view.live()))
+        away = [each.node_id for each in view.away(voters)]
         names = {
             member: each.name
             for member, each in view.live().items()
-            if member in voters or member in observers or now - each.joined_at > 1000 * JOINING_SECONDS
+            if member in {*voters, *observers, *away} or now - each.joined_at > 1000 * JOINING_SECONDS
         }
         links = {
             peer: each.round_trip or 0.0 for peer, each in self._mesh.links().items() if peer in replica.guard.linked
@@ -127,5 +128,6 @@ class NodeSampler:
             has_mail=self._has_mail,
             has_app=self._has_app,
             observers=observers,
+            away=away,
         )
         return sample, view

@@ -243,6 +243,8 @@ def status(name: str, role: str, **row: Any) -> dict[str, Any]:
 def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
     one, two = status("mx1", "leader"), status("mx2", "voter", trails_by=None)
     assert unready({"mx1": one, "mx2": two}) == ""
+    away = [{**row, "role": "learner"} for row in one["members"][1:]]
+    assert unready({"mx1": {**one, "members": away}, "mx2": two}) == "mx2 does not vote yet"
     assert "who leads" in unready({"mx1": {**one, "role": "voter", "leader": "mx2"}, "mx2": two})
     assert unready({"mx2": two}) == "", "the leader may be on another host"
     assert "not linked with mx1" in unready({"mx1": status("mx1", "leader", linked=False), "mx2": two})

@@ -1,0 +1,221 @@
+"""Lets one of two voters give up its vote before a planned stop, and gives the vote back when it has returned.
+
+Two voters need each other for every change, but one voter needs nobody. So the one that stops leaves the voters first:
+
+1. It tells the voters that it is `stopping`. If it leads, it hands the leadership over.
+2. The leader takes it out of the voters, by an ordinary change of the voters.
+3. Once that is committed, the leader answers `confirmed`. Only then is the stop free of cost: the node's own log cannot
+   tell, because an entry that gives the vote back may be on its way.
+4. After its next start the node finds that it has no vote, and says that it is `back`. The leader makes it a voter
+   again as soon as it has caught up.
+
+Only the engine's voters change. The member's row keeps the role `voter`, and the chain of manifests goes on naming it.
+A voter by its row that is none in the engine is *away*. So nothing else has to be stored, no feature is needed, and any
+crash leaves a state from which step 4 goes on. Safety rests on Raft's rule of one change at a time alone.
+
+This module does no input or output. The simulation runs it as it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+from raftcluster.consensus.messages import Message
+from raftcluster.consensus.replica import Replica
+from raftcluster.consensus.voter_set import VoterChange
+from raftcluster.membership.records import Member
+from raftcluster.membership.tables import ClusterTables
+
+MESSAGE: Final = "planned_stop"
+"""The type of the messages, whose field `step` is `stopping`, `confirmed` or `back`."""
+GIVE_UP_SECONDS: Final = 10.0
+"""After this long a node stops although it may still have its vote. The unit of systemd allows a stop 60 seconds."""
+LOOK_SECONDS: Final = 0.05
+"""A node repeats its wish, and compares the voters with the wishes, at most this often."""
+
+STOP_RULES: Final = {
+    "hand_over": "A leader that stops hands the leadership over, since it cannot take its own vote.",
+    "only_two": "A vote is taken only from one of two voters. More voters do without one of them anyway.",
+    "confirmed": "A node relies on having no vote only when the leader has confirmed it.",
+    "give_back": "A member that is back and has caught up gets its vote again.",
+    "on_request": "A vote is given back only on request, and so never to a node that is about to stop.",
+    "not_leaving": "A member that is being removed does not get its vote back.",
+    "await_return": "The only voter does not stop while a member that is back waits for its vote.",
+    "deadline": "A stop ends after `GIVE_UP_SECONDS`, whatever has become of the vote.",
+}
+"""Maps the name of every rule to what it says. The simulation switches each one off to see a run fail."""
+
+
+class StopOutcome(NamedTuple):
+    """Tells what has become of a node's vote at its stop."""
+
+    is_given_up: bool
+    """This is true if the leader has confirmed that it decides without this node."""
+    text: str = ""
+    """This is a sentence for the log. It is empty in a cluster that does not have two voters."""
+
+
+class PlannedStop:
+    """Plays both parts, that of the node that stops or returns and that of the leader. Runs on the tick thread."""
+
+    def __init__(self, replica: Replica, can_send: Callable[[str], bool], disabled: Collection[str] = ()) -> None:
+        """`can_send` tells whether a peer knows `MESSAGE`. `disabled` names the `STOP_RULES` that a test turns off."""
+        self._replica = replica
+        self._can_send = can_send
+        self._disabled = disabled
+        self._wishes: dict[str, str] = {}
+        """Maps a linked peer to its last wish, which is `stopping` or `back`."""
+        self._deadline: float | None = None
+        """This is the time at which this node stops at the latest. It is None until `begin`."""
+        self._on_done: Callable[[StopOutcome], None] | None = None
+        self._is_confirmed = False
+        self._look_at = 0.0
+
+    def begin(self, on_done: Callable[[StopOutcome], None]) -> None:
+        """Begin to give up this node's vote. A later `step` calls `on_done` once, when the node may stop."""
+        self._deadline = self._replica.ports.now() + GIVE_UP_SECONDS
+        self._on_done = on_done
+        self._look_at = 0.0
+
+    def on_message(self, peer: str, message: Message) -> None:
+        """Note a peer's wish, or the leader's answer to this node's."""
+        if message["step"] == "confirmed":
+            self._is_confirmed = self._deadline is not None
+        else:
+            self._wishes[peer] = message["step"]
+
+    def on_link_down(self, peer: str) -> None:
+        """Forget the peer's wish, because its next link may belong to a new process."""
+        self._wishes.pop(peer, None)
+
+    def step(self) -> None:
+        """Do what is due. The driver calls this after each step of the replica."""
+        replica = self._replica
+        now = replica.ports.now()
+        if now < self._look_at:
+            return
+        self._look_at = now + LOOK_SECONDS
+        if replica.engine.is_leader:
+            self._lead()
+        if self._deadline is not None:
+            self._tell_voters("stopping")
+            self._go_on_stopping(is_late=now >= self._deadline and self._is_on("deadline"))
+        elif self.is_away():
+            self._tell_voters("back")
+
+    def is_away(self) -> bool:
+        """Return True if this node has given up its vote, and is to get it back."""
+        replica = self._replica
+        return replica.me not in replica.journal.voters() and self._should_vote(replica.me)
+
+    def _is_on(self, rule: str) -> bool:
+        return rule not in self._disabled
+
+    def _tables(self) -> ClusterTables:
+        return ClusterTables(self._replica.applier.tables("cluster"))
+
+    def _should_vote(self, node_id: str) -> bool:
+        """Return True for a member that is a voter by its row, and is not being removed."""
+        tables = self._tables()
+        member = tables.member(node_id)
+        if member is None or member.role != "voter":
+            return False
+        return tables.removing() != node_id or not self._is_on("not_leaving")
+
+    def _tell_voters(self, step: str) -> None:
+        """Tell the linked voters, since any of them may lead next."""
+        replica = self._replica
+        for peer in sorted(replica.journal.voters() & replica.guard.linked):
+            self._tell(peer, step)
+
+    def _tell(self, peer: str, step: str) -> None:
+        if self._can_send(peer):
+            self._replica.ports.send(peer, {"type": MESSAGE, "step": step})
+
+    # The following methods are the leader's part.
+
+    def _lead(self) -> None:
+        """Take or return at most one vote, and confirm to stopping peers that they have none."""
+        replica = self._replica
+        voters = replica.journal.voters()
+        # The tables must hold the reason for the last change of the voters, which may be the removal of a member.
+        if not replica.engine.has_committed_in_term() or replica.journal.has_change_after(replica.engine.applied):
+            return
+        for peer in sorted(replica.guard.linked):
+            if peer in voters:
+                if self._wishes.get(peer) == "stopping" and self._can_take_vote(voters):
+                    replica.change_voters(VoterChange("rem", peer), lambda is_applied: None)
+                    return
+            elif self._is_waiting_for_vote(peer):
+                if self._is_on("give_back") and replica.has_caught_up(peer):
+                    replica.change_voters(VoterChange("add", peer), lambda is_applied: None)
+                    return
+            elif self._wishes.get(peer) == "stopping":
+                self._tell(peer, "confirmed")
+
+    def _can_take_vote(self, voters: frozenset[str]) -> bool:
+        if len(voters) != 2 and self._is_on("only_two"):
+            return False
+        return all(map(self._should_vote, voters)) and self._tables().destruction() is None
+
+    def _is_waiting_for_vote(self, peer: str) -> bool:
+        """Return True if a linked peer without a vote is to get it back. One that was downgraded cannot ask for it."""
+        has_asked = self._wishes.get(peer) == "back" or not self._can_send(peer) or not self._is_on("on_request")
+        return has_asked and self._should_vote(peer)
+
+    # The following methods are the part of the node that stops.
+
+    def _go_on_stopping(self, *, is_late: bool) -> None:
+        replica = self._replica
+        on_done = self._on_done
+        if on_done is None:
+            return
+        outcome = self._outcome(is_late=is_late)
+        if outcome is not None:
+            self._on_done = None
+            on_done(outcome)
+        elif replica.engine.is_leader and not replica.leadership.is_transferring and self._is_on("hand_over"):
+            # If both stop at once, the leader keeps the leadership and takes the other one's vote.
+            if all(self._wishes.get(peer) != "stopping" for peer in replica.engine.others):
+                replica.leadership.transfer()
+
+    def _outcome(self, *, is_late: bool) -> StopOutcome | None:
+        """Return how the stop ends, or None while there is something to wait for."""
+        replica = self._replica
+        tables = self._tables()
+        voters = replica.journal.voters()
+        by_row = {each.node_id: each for each in tables.live_members() if each.role == "voter"}
+        partner = next((each for each in by_row.values() if each.node_id != replica.me), None)
+        if partner is None or replica.me not in by_row or tables.destruction() is not None or tables.removing():
+            return StopOutcome(is_given_up=False)
+        if len(voters | by_row.keys()) != 2 and self._is_on("only_two"):
+            return StopOutcome(is_given_up=False)
+
+        # The node waits for the entry in its own log too, so that it knows at its next start what it waits for.
+        if replica.me not in voters and (self._is_confirmed or not self._is_on("confirmed")):
+            text = f"this node has given up its vote: {partner.name} goes on alone, and gives it back at the next start"
+            return StopOutcome(is_given_up=True, text=text)
+        if voters == {replica.me} and not replica.journal.has_change_after(replica.engine.applied):
+            if is_late or not self._is_returning(partner):
+                text = f"this node stops with the only vote: {partner.name} can decide nothing until it runs again"
+                return StopOutcome(is_given_up=False, text=text)
+        obstacle = self._obstacle(partner, is_late=is_late)
+        if obstacle is None:
+            return None
+        state = "with its vote" if replica.me in voters else "without a vote"
+        return StopOutcome(is_given_up=False, text=f"this node stops {state}, because {obstacle}")
+
+    def _is_returning(self, partner: Member) -> bool:
+        is_linked = partner.node_id in self._replica.guard.linked
+        return is_linked and self._wishes.get(partner.node_id) != "stopping" and self._is_on("await_return")
+
+    def _obstacle(self, partner: Member, *, is_late: bool) -> str | None:
+        """Return the reason to wait no longer for the other voter, or None if there is none."""
+        if partner.node_id not in self._replica.guard.linked:
+            return f"it has no link to {partner.name}"
+        if not self._can_send(partner.node_id):
+            return f"{partner.name} runs a version that cannot take over alone; upgrade it"
+        if is_late:
+            return f"{partner.name} has not taken over within {GIVE_UP_SECONDS:g} s"
+        return None

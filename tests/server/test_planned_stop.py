@@ -1,0 +1,180 @@
+"""A planned stop of one of two real nodes: the other one goes on alone, and the vote comes back."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, NodeHealth, Rejected, Service, Unavailable
+from raftcluster.consensus import messages
+from raftcluster.internal import limits
+from raftcluster.mail.quarantine import copies
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.membership import decisions
+from raftcluster.node import planned_stop
+from tests.support.clusters import Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually
+from tests.support.smtp_server import SmtpServer
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
+    monkeypatch.setattr(limits, "ALARM_HOLD_SECONDS", 0.2)
+    with Cluster(tmp_path, 2) as cluster:
+        yield cluster
+
+
+def stop(cluster: Cluster, number: int) -> None:
+    """Stop a node as `serve` does."""
+    assert cluster.nodes[number].give_up_vote()
+    cluster.stop(number)
+
+
+def voters(node: Node) -> int:
+    return len(node.status()["voters"])
+
+
+def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_back(two: Cluster) -> None:
+    going = two.leader()
+    staying = 1 - going
+    name = two.nodes[going].name
+    features = two.nodes[going].members.features()
+    stop(two, going)
+    two.nodes[staying].config.set("first", 1)
+
+    assert not two.nodes[staying].give_up_vote()
+    two.stop(staying)
+    node = two.start(staying)
+    node.config.set("second", 2)
+    eventually(lambda: {"one-copy", "member-down"} <= node.status()["alarms"].keys())
+    health = NodeHealth.from_status(node.status())
+    assert health.level == "warning"
+    assert f"{name} has given up its vote for a stop, so {node.name} has the only copy" in health.summary
+
+    back = two.start(going)
+    assert voters(back) == 2
+    assert back.config.get("second") == 2
+    eventually(lambda: "one-copy" not in node.status()["alarms"])
+    assert node.members.features() == features
+
+
+def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two: Cluster) -> None:
+    two.nodes[0].config.set("kept", 1)
+    with ThreadPoolExecutor(2) as threads:
+        given_up = list(threads.map(Node.give_up_vote, [two.nodes[0], two.nodes[1]]))
+    assert sorted(given_up) == [False, True]
+    away = given_up.index(True)
+    partner = two.nodes[1 - away].name
+    two.stop(0)
+    two.stop(1)
+
+    node = two.start(away, ready_seconds=0)
+    with pytest.raises(Unavailable, match=f"gave up its vote when it stopped, and waits for {partner}"):
+        node.wait_ready(0.1)
+    alarm = eventually(lambda: node.status()["alarms"].get("no-quorum"))
+    assert f"{partner} is down. {node.name} gave up its vote when it stopped" in alarm
+
+    two.start(1 - away)
+    eventually(lambda: voters(node) == 2)
+    assert node.config.get("kept", consistency="linearizable") == 1
+
+
+def test_what_needs_both_hosts_is_refused_or_waits_until_the_other_is_back(
+    two: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = two.nodes[0]
+    away = two.nodes[1].name
+    stop(two, 1)
+    for name in (away, node.name):
+        with pytest.raises(Rejected, match=f"{away} has given up its vote for a stop, and the removal"):
+            node.members.remove(name)
+    with pytest.raises(Rejected, match="the tombstone needs both hosts"):
+        node.teardown.destroy(node.facts["cluster"], every_node=True)
+
+    before = node.members.get(away).generation
+    with monkeypatch.context() as patch:
+        patch.setattr(decisions, "renewal_reason", lambda view, local: "due" * (view.active.number == before))
+        eventually(lambda: "one-copy" in node.status()["alarms"])
+        assert node.certs.show().pending is None
+        two.start(1)
+        eventually(lambda: node.members.get(away).generation > before)
+    eventually(two.settled)
+
+
+@pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])
+def test_either_host_recovers_when_the_other_has_lost_its_disk(two: Cluster, survivor: int) -> None:
+    paths = [two.nodes[number].directory.path for number in (0, 1)]
+    cluster = two.nodes[0].facts["cluster"]
+    only_voter = two.nodes[0].name
+    two.nodes[0].config.set("early", 1)
+    stop(two, 1)
+    two.nodes[0].config.set("late", 2)
+    with pytest.raises(Rejected, match="with this node they are a majority"):
+        raftcluster.backup.recover(paths[1], confirm=cluster)
+    two.stop(0)
+    shutil.rmtree(paths[1 - survivor])
+
+    warning = f"held mail are only on {only_voter}, and a recovery here loses them"
+    assert (warning in raftcluster.backup.preview(paths[survivor]).possible_loss) is (survivor == 1)
+    assert (warning in run(paths[survivor], "recover", "--confirm", cluster).stderr) is (survivor == 1)
+    node = two.start(survivor)
+    assert node.config.get("early") == 1
+    assert ("late" in node.config.keys("")) is (survivor == 0)
+    node.config.set("after", 3)
+
+
+def test_beside_an_older_version_a_node_keeps_its_vote_and_says_why(
+    two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    stop(two, 1)
+    monkeypatch.setattr(messages, "ADDED", tuple(each for each in messages.ADDED if each != planned_stop.MESSAGE))
+    monkeypatch.setattr(planned_stop.PlannedStop, "_tell", lambda *_: None)
+    older = two.start(1)
+    assert voters(older) == 2
+    with caplog.at_level(logging.WARNING):
+        assert not two.nodes[0].give_up_vote()
+    assert f"stops with its vote, because {older.name} runs a version that cannot take over alone" in caplog.text
+    assert voters(older) == 2
+
+
+def test_a_stop_ends_at_its_deadline_if_the_partner_does_not_take_over(
+    two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(planned_stop, "GIVE_UP_SECONDS", 0.3)
+    monkeypatch.setattr(planned_stop.PlannedStop, "_lead", lambda self: None)
+    assert not two.nodes[1].give_up_vote()
+    assert f"stops with its vote, because {two.nodes[0].name} has not taken over within 0.3 s" in caplog.text
+
+
+def test_a_service_hands_over_its_held_mail_and_the_other_host_releases_it(
+    two: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copies, "_GATHER_SECONDS", 0.5)  # Without the hand-over, the copy would come too late.
+    path = two.nodes[1].directory.path
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("b@example.org")
+    two.stop(0)
+    two.stop(1)
+    with SmtpServer() as postfix:
+        lmtp = ("127.0.0.1", 0)
+        node = two.start(0, ready_seconds=0, quarantine=lmtp, release=("127.0.0.1", postfix.port))
+        service = Service(path, policy=None, nameservers="none", quarantine=lmtp, give_up_vote=True, ready_seconds=30)
+        with service:
+            assert service.node.keeper is not None
+            first = service.node.keeper.hold(envelope, b"Subject: first\r\n\r\nbody\r\n")
+        assert node.keeper is not None
+        assert first in node.keeper.store
+        second = node.keeper.hold(envelope, b"Subject: second\r\n\r\nbody\r\n")
+        for ident in (first, second):
+            node.quarantine.release(ident, 1)
+        assert len(postfix.taken) == 2

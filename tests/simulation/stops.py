@@ -1,0 +1,118 @@
+"""Planned stops, carried out by the product's own `PlannedStop`. A process ends when that says that it may.
+
+These rules are checked here, beside those of every run:
+
+* A node that has stopped without its vote does not count as a voter until it runs again.
+* No vote is taken from one of three voters.
+* A stop ends within its deadline.
+* In a run without other faults, the partner of a stopped node never lacks a quorum, if it was linked at the stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Final
+
+from raftcluster.node.planned_stop import GIVE_UP_SECONDS, PlannedStop, StopOutcome
+from tests.simulation.checker import Checker
+from tests.simulation.process import Process
+from tests.simulation.profiles import STOPS
+from tests.simulation.world import World
+
+LOOK_SECONDS: Final = 0.02
+LATE_SECONDS: Final = 8.0
+"""A process that is slow or stands still may overrun the deadline of its stop by this long."""
+
+
+class Stops:
+    """Gives each process its `PlannedStop`, begins stops, and checks them."""
+
+    def __init__(
+        self, world: World, processes: Mapping[str, Process], checker: Checker, disabled: Collection[str]
+    ) -> None:
+        self._world = world
+        self._processes = processes
+        self._checker = checker
+        self._stopping: dict[str, tuple[int, float]] = {}
+        """Maps each process that was told to stop to its incarnation then, and to the time."""
+        self._away: dict[str, int] = {}
+        """Maps each process that has stopped without its vote to its incarnation then."""
+        for process in processes.values():
+            process.make_planned_stop = lambda replica: PlannedStop(replica, lambda peer: True, disabled)
+        self._look()
+
+    def begin(self, kind: str) -> None:
+        """Carry out one of `STOPS`."""
+        random = self._world.random
+        running = [each for each in self._processes.values() if each.up]
+        random.shuffle(running)
+        if not running:
+            return
+        first, *others = running
+        back_after = random.choice((0.05, random.uniform(0.05, 3.0)))
+        self._stop(first, back_after)
+        if others and kind == "stop both":
+            self._world.after(random.choice((0.0, random.uniform(0, 0.3))), partial(self._stop, others[0], back_after))
+        elif others and kind == "stop in turn":
+            self._world.after(back_after + random.uniform(0.1, 1.0), partial(self._stop, others[0], back_after))
+
+    def unfinished(self) -> list[str]:
+        """Return the processes that were told to stop, and still run."""
+        return [name for name, (incarnation, _) in self._stopping.items() if self._runs(name, incarnation)]
+
+    def _runs(self, name: str, incarnation: int) -> bool:
+        process = self._processes[name]
+        return process.up and process.incarnation == incarnation
+
+    def _stop(self, process: Process, back_after: float) -> None:
+        if process.replica is None or process.planned_stop is None or process.name in self.unfinished():
+            return
+        self._world.tell(process.name, "is told to stop")
+        self._stopping[process.name] = (process.incarnation, self._world.time)
+        partners = {}
+        for name in sorted(process.replica.guard.linked):
+            peer = self._processes[name]
+            if peer.replica is not None and process.name in peer.replica.guard.linked:
+                partners[name] = peer.incarnation
+        on_done = partial(self._on_done, process, partners, back_after)
+        process.run(partial(process.planned_stop.begin, on_done))
+        process.wake()
+
+    def _on_done(self, process: Process, partners: Mapping[str, int], back_after: float, outcome: StopOutcome) -> None:
+        """End the process a moment later, since the product closes its servers first."""
+        world = self._world
+        world.tell(process.name, f"may stop: {outcome}")
+        world.counts["votes given up" if outcome.is_given_up else "stops with a vote"] += 1
+        incarnation = process.incarnation
+        if outcome.is_given_up:
+            self._away[process.name] = incarnation
+            if len(self._checker.reference.voters[-1] - {process.name}) > 1 and self._is_calm(process):
+                self._checker.violate("stops", f"{process.name} has given up one of three votes")
+        elif self._is_calm(process) and len(self._processes) == 2:
+            staying = [peer for peer, its in partners.items() if self._runs(peer, its)]
+            if set(staying) - set(self.unfinished()):
+                self._checker.violate("stops", f"{process.name} leaves {staying} without a quorum: {outcome.text}")
+
+        def end() -> None:
+            if self._runs(process.name, incarnation):
+                process.crash(back_after)
+
+        world.after(world.random.choice((0.001, world.random.uniform(0.001, 0.5))), end)
+
+    @staticmethod
+    def _is_calm(process: Process) -> bool:
+        return set(process.options.faults) <= set(STOPS)
+
+    def _look(self) -> None:
+        for name in self.unfinished():
+            _, since = self._stopping[name]
+            if self._world.time - since > GIVE_UP_SECONDS + LATE_SECONDS:
+                self._checker.violate("stops", f"the stop of {name} hangs")
+        self._away = {name: its for name, its in self._away.items() if self._processes[name].incarnation == its}
+        for process in self._processes.values():
+            replica = process.replica
+            if replica is not None and replica.engine.has_committed_in_term():
+                if counted := sorted(self._away.keys() & replica.journal.voters()):
+                    self._checker.violate("stops", f"{process.name} needs {counted}, which has given up its vote")
+        self._world.after(LOOK_SECONDS, self._look)
