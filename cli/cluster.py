@@ -245,6 +245,8 @@ def _show_status(status: NodeStatus) -> None:
         "warnings": "; ".join(status.get("warnings", ())),
         "failure": status["failure"],
     }
+    if note := status.get("two_hosts"):
+        facts["two hosts"] = note
     mail_log = dict(status.get("maillog", {}))
     blocks = {
         "members": [_member_cells(row, row["name"] in status.get("arbiters", ())) for row in listed_members(status)],

@@ -90,10 +90,18 @@ def _show_message(found: dict[str, Any]) -> None:
     "--claim", type=Duration(), default="2m", show_default=True, help="Time until another try, if the node crashes."
 )
 @click.option("--again", is_flag=True, help="Also if it was released to this recipient before, as after a bounce.")
+@click.option("--alone", is_flag=True, help="Also without a quorum. Another host may then release it a second time.")
 @upkeep.selection_options
 @click.option("--malware", is_flag=True, help="Of many messages, also release those that a filter calls malware.")
 def release(
-    id: str | None, number: tuple[str, ...], claim: float, again: bool, malware: bool, yes: bool, **selection: Any
+    id: str | None,
+    number: tuple[str, ...],
+    claim: float,
+    again: bool,
+    alone: bool,
+    malware: bool,
+    yes: bool,
+    **selection: Any,
 ) -> None:
     """Hand held messages to Postfix.
 
@@ -101,23 +109,31 @@ def release(
     `show` lists the numbers. The message is handed over once, even if several operators release it at the same time.
     Whether it then arrives is in Postfix's log, under the queue id that is printed.
 
+    With --alone, a host that has no quorum releases the message all the same, and records that in the cluster later.
+    Only root and the node's user may do this.
+
     Without NUMBER, it releases the messages with these ids, or those that fit all options, after confirmation. They go
     to each recipient that lacks them, or with --recipient to that one alone. Malware is left out.
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
     if id is not None and len(number) == 1 and len(number[0]) < upkeep.ID_DIGITS:
-        _release_one(id, click.INT(number[0]), claim, again)
+        _release_one(id, click.INT(number[0]), claim, again, alone)
+    elif alone:
+        raise click.UsageError("--alone is for one recipient of one message: give ID and NUMBER.")
     elif again or click.get_current_context().get_parameter_source("claim") is not ParameterSource.DEFAULT:
         raise click.UsageError("--again and --claim are for one recipient of one message: give ID and NUMBER.")
     else:
         upkeep.release_many(ids, terms, malware, yes)
 
 
-def _release_one(id: str, number: int, claim: float, again: bool) -> None:
+def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -> None:
     options: dict[str, Any] = {"again": True} if again else {}  # A node of version 0.2 does not know the argument.
     try:
-        done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, **options))
+        if alone:
+            done = _readable(control().quarantine.release_alone(id, number, author=author(), again=again))
+        else:
+            done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, **options))
     except Rejected as error:
         if error.code == "quarantine-delivered":
             error.message = error.message.replace("has it: released", "had it handed to Postfix: released")

@@ -197,6 +197,8 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """Maps the name of each state machine that the node runs to its schema."""
     mail: bool
     """This is false if the cluster was created without mail."""
+    two_hosts: str
+    """In a cluster of two voters, this says what one can do when the other has failed. Otherwise it is empty."""
     arbiters: list[str]
     """These are the names of the arbiters among this node and its linked peers."""
     members: list[MemberRow]

@@ -21,7 +21,14 @@ from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.installation.artefact import Artefact, build, given_or_built, installed_from, read
-from raftcluster.hosts.installation.enrolment import MemberCommand, NewCluster, enrol, run_here, wait_for_voters
+from raftcluster.hosts.installation.enrolment import (
+    MemberCommand,
+    NewCluster,
+    enrol,
+    explain_two_hosts,
+    run_here,
+    wait_for_voters,
+)
 from raftcluster.hosts.installation.paths import PREFIX, HostPaths
 from raftcluster.hosts.installation.rollout import Rollout, Work, failed
 from raftcluster.hosts.installation.target import TargetHost
@@ -193,7 +200,8 @@ def setup(
 
     This runs the preflight checks, installs the program, lets all hosts join, and waits a limited time until all
     vote or observe. The first host that is to vote creates the cluster, unless this host or one of the others is
-    already a member of one. Calling again completes what is missing. Any thread may call this.
+    already a member of one. A new cluster of two voters gets the greylist's setting `on_unavailable=local`. Calling
+    again completes what is missing. Any thread may call this.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -318,6 +326,8 @@ def _install(
         if not check:
             enrol(rollout, works, {each.name: each.candidate for each in hosts}, member, new_cluster)
             found = wait_for_voters(member, works) if enter else []
+            if sum(each["role"] in ("leader", "voter") for each in found) == 2:
+                explain_two_hosts(rollout, member, works)
         return Pushed(rollout.artefact, tuple(works), left_out=left_out, members=tuple(found))
 
 

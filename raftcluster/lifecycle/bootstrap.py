@@ -44,6 +44,7 @@ def init(
     advertise: Address | str | None = None,
     lab: bool = False,
     mail: bool = True,
+    two_hosts: bool = False,
     product: str = PRODUCT,
     realm: str | None = None,
     firewall: bool = True,
@@ -65,6 +66,8 @@ def init(
         lab: It is only stored, and is accepted for compatibility.
         mail: If false, the cluster has none of the mail features. This cannot be changed later, and the nodes that join
             learn it from the cluster.
+        two_hosts: If true, the cluster is meant to have two voters. Its greylist then begins with the setting
+            `on_unavailable=local`, so that each host greylists while the other is down.
         product: The program that runs the nodes, as `"name"` or `"name/version"`. Nodes link only if the name is the
             same.
         realm: The trust realm that all hosts of the cluster must share. The default is the Kerberos realm in which this
@@ -96,6 +99,7 @@ def init(
         cluster=cluster,
         lab=lab,
         mail=mail,
+        two_hosts=two_hosts,
         firewall=before,
         realm=_realm(realm),
         reason=reason,

@@ -14,7 +14,7 @@ from raftcluster.internal.host import PRODUCT
 from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import MANIFEST, Manifest, ManifestLink
-from raftcluster.membership.node_record import cluster_fields, own_fields
+from raftcluster.membership.node_record import TWO_HOSTS, cluster_fields, own_fields
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import SCHEMA, ClusterFacts, product_name
 from raftcluster.membership.tables import check_address, check_name
@@ -36,6 +36,7 @@ def init(
     cluster: str | None = None,
     lab: bool = False,
     mail: bool = True,
+    two_hosts: bool = False,
     realm: str = "standalone",
     firewall: Mapping[str, Any] | None = None,
     reason: str = "",
@@ -62,6 +63,8 @@ def init(
         directory.write(GENESIS, pack(attributed(genesis, author, name, reason)))
         keystore.keep(StoredTrust(0, GENERATION, (GENERATION,), {}))
         own = own_fields(name, listen, product, firewall, mail=mail)
+        if two_hosts:
+            own[TWO_HOSTS] = True
         directory.write_node(own | cluster_fields(facts, node_id, advertise))
     return cluster_id
 

@@ -76,7 +76,7 @@ ISOLATED_ALARM: Final = (
     "on a member, raftcluster members move NAME HOST:PORT, so that firewalls let it in. "
     "If the cluster was destroyed: raftcluster destroy --tombstone FILE, "
     "with a file that its other hosts keep beside their data directories (DIR-destroyed). "
-    "If a majority is gone for good: raftcluster recover"
+    "If they refuse its links: mend what the log names. If a majority is gone for good: raftcluster recover"
 )
 RENAMED: Final = (
     "the product of this cluster is {!a}, this node runs {!a}. If the product was renamed: "

@@ -10,6 +10,8 @@ from raftcluster.transport.ports import Address
 
 REJOINED: Final = "rejoined"
 """Only a member that `rejoin` has made has this field. Such a member begins with a snapshot."""
+TWO_HOSTS: Final = "two_hosts"
+"""Only the founder of a cluster that is meant to have two voters has this field."""
 
 
 def own_fields(

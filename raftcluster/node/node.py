@@ -33,6 +33,7 @@ from raftcluster.internal.host import PRODUCT, BatchCompletion, Completion, Cons
 from raftcluster.internal.leaders import LeaderCallback, Leaders
 from raftcluster.internal.request_ids import from_uuid
 from raftcluster.internal.scoped_tables import run_scoped
+from raftcluster.internal.two_hosts import two_hosts_note
 from raftcluster.leases.api import Leases
 from raftcluster.lifecycle import destruction
 from raftcluster.lifecycle.backup import online
@@ -795,6 +796,7 @@ class CoreNode(Closing):
         if names.get(self.id, self.name) != self.name:
             warnings.append(f"this node was renamed to {names[self.id]}: restart it")
         arbiter_ids = arbiters(self.mesh, self.facts)
+        voters = sum(each.role == "voter" for each in members)
         rows = [member_row(each, links.get(each.node_id), own, matched.get(each.node_id)) for each in members]
         status: NodeStatus = {
             **own,
@@ -803,6 +805,7 @@ class CoreNode(Closing):
             "warnings": warnings,
             "cluster": self.facts["cluster"],
             "mail": self.has_mail,
+            "two_hosts": two_hosts_note(has_mail=self.has_mail) if voters == 2 else "",
             "schemas": self.schemas(),
             "arbiters": sorted(names.get(each, each) for each in arbiter_ids),
             **self._monitor.status(),

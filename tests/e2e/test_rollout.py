@@ -70,6 +70,8 @@ def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> Non
     with bare(tmp_path, 2, 2, systemd=2) as site:
         code, told, said = site.command("setup", *keyed(artefact, "--name", "jobs", "--no-mail", *site.names))
         assert code == 0, (told, said)
+        assert "two hosts: if one host fails, the other answers local reads" in said
+        assert "on_unavailable" not in said
         assert {each["role"] for each in told["hosts"]} == {"leader", "voter"}
         for machine in site.machines:
             status = json.loads(machine.said(f"{PREFIX}/bin/raftcluster", "status", "--json"))
@@ -146,6 +148,9 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         code, told, said = site.command("setup", *keyed(newer, "--name", "next", "--lab", *site.names))
         assert code == 0, (told, said)
         assert {str(each["done"]) for each in told["hosts"]} == {"['join', 'start', 'verify']"}
+        assert "two hosts: if one host fails, the other answers Postfix" in said
+        settings = json.loads(site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", "--json"))
+        assert settings["on_unavailable"] == "local"
         two.said(*destroy, "next", timeout=120)
         eventually(lambda: two.run("sh", "-c", there).stdout == bare_host, what="mx2 is as it was before")
         eventually(lambda: site.machines[0].run("test", "-e", PREFIX).returncode != 0, what="and so is mx1")

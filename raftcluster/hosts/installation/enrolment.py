@@ -66,6 +66,8 @@ def enrol(
         if founder.error is not None:
             return
         member = founder.target.command
+        if new_cluster.mail and sum(not each.is_observer for each in works) == 2:
+            _greylist_alone(rollout, founder)
     entries = _invite(rollout, alive, candidates, member) if member is not None else {}
     rollout.finish([each for each in alive if each.left], lambda work: entries[work.name])
 
@@ -89,6 +91,25 @@ def wait_for_voters(member: MemberCommand | None, works: Sequence[Work]) -> list
         if (names <= voters and len(generations) == 1) or time.monotonic() > end:
             return rows
         Event().wait(PAUSE_SECONDS)
+
+
+def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> None:
+    """Say what a cluster of two voters can do when one fails, and pass on the warnings of its status."""
+    status = (member or next(each.target.command for each in works if each.status))("status")
+    if note := status.get("two_hosts"):
+        rollout.say(status["name"], f"two hosts: {note}")
+    for warning in status.get("warnings", ()):
+        rollout.say(status["name"], f"warning: {warning}")
+
+
+def _greylist_alone(rollout: Rollout, founder: Work) -> None:
+    """Let the hosts of a new cluster of two greylist alone. If that fails, the status goes on naming the setting."""
+    try:
+        founder.target.command("greylist", "settings", "on_unavailable=local", "--reason", "a new cluster of two hosts")
+    except RaftclusterError as error:
+        rollout.say(founder.name, f"on_unavailable=local is not set: {error}")
+    else:
+        rollout.say(founder.name, "on_unavailable=local is set, so that each host greylists while the other is down")
 
 
 def _creation(candidate: Candidate, name: str, cluster: NewCluster) -> Enrolment:

@@ -19,6 +19,7 @@ from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError,
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import limits
+from raftcluster.internal.two_hosts import two_hosts_note
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -118,6 +119,8 @@ class EmptyHost:
                 if step is None:
                     return False
                 step()
+            if self._is_one_of_two():
+                log.info("two hosts: %s", two_hosts_note(has_mail=self._roster.mail))
             return True
         finally:
             self._remove_table()
@@ -213,7 +216,17 @@ class EmptyHost:
             with DataDirectory.open(self._path) as directory:
                 Keystore(directory, "", "").forget([UNNUMBERED, *directory.generations()])
                 directory.remove("join.json")
-        bootstrap.init(self._path, cluster=self._roster.name, mail=self._roster.mail, author=self._name, **self._own())
+        bootstrap.init(
+            self._path,
+            cluster=self._roster.name,
+            mail=self._roster.mail,
+            two_hosts=self._is_one_of_two(),
+            author=self._name,
+            **self._own(),
+        )
+
+    def _is_one_of_two(self) -> bool:
+        return len(self._roster.voters) == 2 and self._name in self._roster.voters
 
     def _join(self, name: str, invited: FormingAnswer) -> None:
         def progress(text: str) -> None:

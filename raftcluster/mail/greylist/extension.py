@@ -10,20 +10,22 @@ from typing import Any, Final, Protocol
 from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
+from raftcluster.internal.two_hosts import GREYLIST_ALONE
 from raftcluster.mail.greylist import audit
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
-from raftcluster.mail.greylist.lab import LabSetting
+from raftcluster.mail.greylist.first_settings import FirstSettings
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine
+from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
 from raftcluster.mail.greylist.remote import CALLS
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.status import ClusterOverview
 
 TRAINING: Final = "greylisting is in training, so all mail passes (raftcluster greylist settings training=false)"
+STRANGERS_PASS: Final = f"if one of the two hosts fails, the other lets every stranger pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """The counters of these begin at 0, since a rate misses the first count of a new series."""
 
@@ -70,14 +72,14 @@ class GreylistExtension(Extension):
             call_soon=host.call_soon,
         )
         self._parts.callback(self.greylist.close)
-        self._lab = LabSetting(self.greylist, context.node.facts)
-        self._parts.callback(self._lab.close)
+        self._first_settings = FirstSettings(self.greylist, context.node.facts)
+        self._parts.callback(self._first_settings.close)
 
     def start(self) -> None:
-        self._lab.start()
+        self._first_settings.start()
 
     def wait_ready(self, seconds: float) -> None:
-        self._lab.join(seconds)
+        self._first_settings.join(seconds)
 
     def close(self) -> None:
         self._parts.close()
@@ -91,7 +93,12 @@ class GreylistExtension(Extension):
         self._log.decided_many(mails, verdicts, source)
 
     def warnings(self) -> Sequence[str]:
-        return self.greylist.settings().warnings()
+        current = self._node.query(NAME, lambda tables, _: read_settings(tables))
+        warnings = current.settings.warnings()
+        is_chosen = "on_unavailable" in current.changes or not current.settings.replicate
+        if not is_chosen and [each.role for each in self._node.members.list()].count("voter") == 2:
+            warnings.append(STRANGERS_PASS)
+        return warnings
 
     def alarms(self) -> Mapping[str, str]:
         # The settings are read inside a query, to give a busy tick thread the time that the alarm monitor gives it.

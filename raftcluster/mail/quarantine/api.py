@@ -12,6 +12,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
@@ -23,7 +24,7 @@ from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import by_code, milliseconds
+from raftcluster.internal.machine_parts import by_code, check_text, milliseconds
 from raftcluster.internal.request_ids import exempt_from_once, outside_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
@@ -35,6 +36,7 @@ from raftcluster.mail.quarantine.machine import (
     ID_BYTES,
     KINDS,
     NAME,
+    Claimed,
     ClaimLost,
     Content,
     DeliveryFailed,
@@ -66,6 +68,7 @@ from raftcluster.mail.quarantine.settings import (
 from raftcluster.mail.quarantine.verdict import read_verdict
 
 if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.alone import AloneReleases
     from raftcluster.mail.quarantine.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
@@ -100,6 +103,8 @@ OpenMessage = Callable[[str], BinaryIO]
 The file has the bytes of DATA, without the doubling of dots.
 """
 
+QUORUM_SECONDS: Final = 3.0
+"""`release_alone` waits this long for a quorum, which outlasts an election."""
 RETRY_SECONDS: Final = 0.2
 _TIME_BYTES: Final = 6
 
@@ -195,8 +200,14 @@ class Quarantine:
     methods, but a node's callback must not, because they wait.
     """
 
-    def __init__(self, host: Host, enable_feature: Callable[[str], None] = lambda name: None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        enable_feature: Callable[[str], None] = lambda name: None,
+        alone: AloneReleases | None = None,
+    ) -> None:
         self._host = host
+        self._alone = alone
         self._enable_feature = enable_feature
         self._keys: list[bytes] = []
         self._open: OpenMessage | None = None
@@ -428,6 +439,8 @@ class Quarantine:
             return message, read_releases(tables, message)
 
         message, releases = self._host.query(NAME, read, consistency=consistency)
+        if self._alone is not None:
+            releases = [self._alone.with_notes(ident, each) for each in releases]
         content, envelope = message.content, message.envelope
         return Details(
             id,
@@ -630,8 +643,21 @@ class Quarantine:
                 check_claimable(message, last, now)
             return message, last
 
-        message, last = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
+        try:
+            message, last = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
+        except Unavailable as error:
+            raise self._advising_alone(error, id, str(number)) from error
         self._check_seal(message)
+        with self._alone.ordinary(ident, number) if self._alone else nullcontext():
+            return self._claim_and_deliver(message, last, author, claim, deadline)
+
+    def _claim_and_deliver(
+        self, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
+    ) -> RecipientState:
+        assert self._open is not None
+        assert self._deliver is not None
+        ident = message.content.id
+        number = last.number
         arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
         command = ["claim", *arguments]
         if last.state == "delivered":
@@ -641,7 +667,7 @@ class Quarantine:
         recipient, body = message.envelope.recipients[number - 1], _read_body(self._open, message.content)
         if (seconds := _boot_seconds() - begin) > QUARANTINE_READ_SECONDS:
             text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
-            raise Unavailable(text, subject=id, remedy="see to its store, and release it again")
+            raise Unavailable(text, subject=ident.hex(), remedy="see to its store, and release it again")
         end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # before another node can claim it: see DESIGN.md
         token = self._claim(command, deadline)
         try:
@@ -650,13 +676,75 @@ class Quarantine:
             self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
             raise
         if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
-            log.warning("message %s, recipient %d: delivered here, and by another claim as well", id, number)
+            log.warning("message %s, recipient %d: delivered here, and by another claim as well", ident.hex(), number)
         release = self._host.query(
             NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), number)
         )
         return _recipient_state(recipient, release)
 
     arelease = twin(release)
+
+    def release_alone(self, id: str, number: int, *, author: str = "", again: bool = False) -> RecipientState:
+        """Deliver a held message to one of its recipients, even if the cluster has no quorum.
+
+        With a quorum this is `release`. Without one, the node notes the release on its own disk, and records it in the
+        cluster and the audit trail once there is a quorum again. Until then no other node knows of it, so a release
+        there delivers the message a second time. Nor does this node know what others have done since it was cut off.
+
+        Args:
+            id: The id of the message.
+            number: The recipient, counted from 1 in the order of RCPT.
+            author: Who releases the message, for the audit trail.
+            again: Also deliver to a recipient that has the message, or may have it.
+
+        Returns:
+            The new state of the recipient, as this node knows it.
+
+        Raises:
+            AlreadyDelivered: The recipient has the message, or an earlier delivery has ended without an answer.
+            Claimed: A release to this recipient was begun, and its outcome is not known here.
+            Unavailable: Neither this host nor a member that answers has the message.
+            RaftclusterError: Any other error that `release` raises, or the note cannot be written.
+        """
+        if self._open is None or self._deliver is None or self._alone is None:
+            raise self._not_attached()
+        ident = _ident(id)
+        number = to_count(number, "number")
+        check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
+        if self._has_quorum():
+            return self.release(id, number, author=author, again=again)
+
+        def read(tables: ReadTables, now: int) -> HeldMessage:
+            message = read_message(tables, now, ident)
+            last = read_release(tables, message, number)
+            if not again:
+                _check_unreleased(message, last, now)
+            return message
+
+        with self._alone.exclusive(ident, number, again=again):
+            message = self._host.query(NAME, read)
+            self._check_seal(message)
+            body = _read_body(self._open, message.content)
+            recipient = message.envelope.recipients[number - 1]
+            end = _boot_seconds() + limits.QUARANTINE_CLAIM_SECONDS
+            send = partial(self._deliver, message.envelope, recipient, body, lambda: end - _boot_seconds())
+            self._alone.deliver(ident, number, author, send)
+            return self.show(id).recipients[number - 1]
+
+    arelease_alone = twin(release_alone)
+
+    def _has_quorum(self) -> bool:
+        try:
+            self._host.query(NAME, lambda tables, now: None, consistency="linearizable", deadline=QUORUM_SECONDS)
+        except Unavailable:
+            return False
+        return True
+
+    def _advising_alone(self, error: Unavailable, id: str, number: str) -> Unavailable:
+        """Return the error of a release that has found no quorum, with the way to do without one."""
+        command = f"raftcluster quarantine release {id} {number} --alone"
+        advice = f"if that cannot wait, an administrator can release it at this host with: {command}"
+        return Unavailable(error.message, subject=error.subject, remedy="; ".join(filter(None, [error.remedy, advice])))
 
     def discard(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bool:
         """Remove a message from the quarantine. The program deletes its own copy of the message.
@@ -736,7 +824,8 @@ class Quarantine:
             try:
                 states = self.show(ident, consistency="linearizable").recipients
             except RaftclusterError as error:
-                outcomes.append(ReleaseOutcome(ident, 0, b"", "failed", str(error)))
+                told = self._advising_alone(error, ident, "NUMBER") if isinstance(error, Unavailable) else error
+                outcomes.append(ReleaseOutcome(ident, 0, b"", "failed", str(told)))
                 continue
             waiting = [each for each in states if each.state != "delivered" and recipients.fits(each.address)]
             for each in waiting:
@@ -864,6 +953,20 @@ def _to_changes(given: Mapping[str, Value]) -> dict[str, Value]:
         changes["when_full"] = when_full.lower()
     check_changes(changes)
     return changes
+
+
+def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
+    """Raise unless the recipient certainly lacks the message, as far as this node's tables tell.
+
+    A claim counts even after its end, because the quorum may have been lost between the delivery and its report.
+    """
+    if release.state == "claimed":
+        raise Claimed(
+            f"{release.node} has begun a release to recipient {release.number}, whose outcome is not known here",
+            subject=message.content.id.hex(),
+            remedy="look into the mail server's log there; if it has not arrived, release it with --alone --again",
+        )
+    check_claimable(message, release, now)
 
 
 def _read_body(open_message: OpenMessage, content: Content) -> bytes:

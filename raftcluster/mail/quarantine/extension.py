@@ -10,6 +10,7 @@ from raftcluster.extension import Extension, NodeContext, StreamService
 from raftcluster.internal import limits
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit
+from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backup import MessageFiles
 from raftcluster.mail.quarantine.census import Census
@@ -63,7 +64,13 @@ class QuarantineExtension(Extension):
     def open(self, context: NodeContext) -> None:
         self._host = context.host
         self._node = context.node
-        self.quarantine = Quarantine(context.host, lambda feature: context.node.members.enable_feature(feature))
+
+        def enable_feature(feature: str) -> None:
+            context.node.members.enable_feature(feature)
+
+        self._alone = AloneReleases(context.host, context.local, enable_feature)
+        self._parts.callback(self._alone.close)
+        self.quarantine = Quarantine(context.host, enable_feature, self._alone)
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
             self._parts.callback(self.held_mail.close)
@@ -92,6 +99,7 @@ class QuarantineExtension(Extension):
         )
 
     def start(self) -> None:
+        self._alone.start()
         if self._former_mail is not None:
             self._former_mail.start()
             self._parts.callback(self._former_mail.close)
@@ -111,6 +119,11 @@ class QuarantineExtension(Extension):
 
     def status(self) -> Mapping[str, Any]:
         return self.held_mail.status() if self.held_mail else {}
+
+    def warnings(self) -> Sequence[str]:
+        if count := len(self._alone.unreported()):
+            return [f"releases with --alone that only {self._host.name} knows of: {count} (keep its data directory)"]
+        return ()
 
     def alarms(self) -> Mapping[str, str]:
         parts = (self.held_mail, self._former_mail)

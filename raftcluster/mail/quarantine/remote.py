@@ -51,6 +51,9 @@ class RemoteQuarantine(ApiPart):
     headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
     export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
     release, arelease = CALLS.call("quarantine.release", Quarantine.release, repeatable=False, right="change")
+    release_alone, arelease_alone = CALLS.call(
+        "quarantine.release_alone", Quarantine.release_alone, repeatable=False, workers=False
+    )
     discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
     select, aselect = CALLS.call("quarantine.select", Quarantine.select, right="change")
     release_many, arelease_many = CALLS.call(

@@ -89,6 +89,10 @@ class NodeSample:
     """These members never vote. This node may be among them."""
     away: Collection[str] = ()
     """This has the one of two voters that has given up its vote for a stop, if there is one."""
+    endorsers: Collection[str] = ()
+    """A majority of these members must endorse the next certificates, as after a removal."""
+    refusals: Mapping[str, str] = field(default_factory=dict)
+    """Maps each member that runs, but has no link because one side refuses it, to the reason."""
 
 
 def of_node(sample: NodeSample, raised: Collection[Key]) -> Iterator[AlarmCondition]:
@@ -290,7 +294,11 @@ def of_quorum(sample: NodeSample, down: Collection[str], full: Collection[str]) 
         name = names[member]
         address = sample.addresses.get(member, "its address")
         text = f"{name} is down or unreachable; {working} of {voters} voters left, {outlook}"
-        remedy = f"start it, or check the way to {address}; if it is gone for good: raftcluster members remove {name}"
+        remedy = f"start it, or check the way to {address}"
+        if member in sample.refusals:
+            remedy = f"it runs, but the link is refused: {sample.refusals[member]}"
+        elif spare >= 0:  # Otherwise the alarm `no-quorum` says what to do.
+            remedy += f"; if it is gone for good: {_way_to_drop(sample, member, down)}"
         yield AlarmCondition(ClusterAlarm("member-down", name, text, remedy), hold=0, linger=0)
     if names and spare < 0:
         causes = [f"{names[each]} is down" for each in down if each not in sample.observers]
@@ -304,6 +312,17 @@ def of_quorum(sample: NodeSample, down: Collection[str], full: Collection[str]) 
         remedy = "bring a majority of the voters back; if it is gone for good: raftcluster recover"
         if _is_observer(sample):  # It is likelier to be cut off than the voters are to be lost.
             remedy = f"if the voters run, mend the way to them from the observer {sample.name}; else see their status"
+        elif spare_voters(sample, [each for each in down if each not in sample.refusals]) >= 0:
+            # A majority answers, and `recover` refuses to make a second cluster beside it.
+            remedy = "a majority of the voters runs: mend what the other alarms name"
         elif sample.has_app:
             remedy = with_app_option(remedy)
         yield AlarmCondition(ClusterAlarm("no-quorum", "", text, remedy), hold=0)
+
+
+def _way_to_drop(sample: NodeSample, member: str, down: Collection[str]) -> str:
+    """Return the command by which a cluster that has a quorum goes on without a member that is down."""
+    endorsing = sum(each not in down for each in sample.endorsers)
+    if member not in sample.endorsers or 2 * endorsing > len(sample.endorsers):
+        return f"raftcluster members remove {sample.names[member]}"
+    return with_app_option("raftcluster recover") if sample.has_app else "raftcluster recover"

@@ -22,6 +22,8 @@ from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
 """The operator has this long to start a node that has joined, before it counts as down."""
+_OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
+"""A link that is refused for one of these reasons shows that a node of this cluster runs at its other end."""
 
 
 class NodeSampler:
@@ -129,5 +131,9 @@ class NodeSampler:
             has_app=self._has_app,
             observers=observers,
             away=away,
+            endorsers=frozenset(view.head.content().voters if view.head else ()),
+            refusals={
+                peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS
+            },
         )
         return sample, view

@@ -24,7 +24,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is down, or cut off from the leader of {{ $labels.cluster }}"
-          description: "Start it, or remove it with raftcluster members remove."
+          description: "Start it. If it is gone for good, raftcluster health on the leader names the command."
 
       - alert: RaftclusterNoSpareVoter
         expr: max by (cluster) (raftcluster_spare_voters) == 0 and max by (cluster) (raftcluster_voters) > 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -30,12 +30,13 @@ MESSAGES = 8
 
 
 class Hosts:
-    """Three hosts that form a cluster from a list and a secret. Each runs the quarantine and the web server."""
+    """Hosts that form a cluster from a list and a secret. Each runs the quarantine and the web server."""
 
-    def __init__(self, folder: Path, postfix: SmtpServer) -> None:
+    def __init__(self, folder: Path, postfix: SmtpServer, names: Sequence[str] = NAMES) -> None:
+        self.names = names
         self.folder = folder
         self.postfix = postfix
-        self._peers = [f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(3), strict=True)]
+        self._peers = [f"{name}=127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)]
         self._secret = folder / "secret"
         self._secret.write_text(os.urandom(32).hex())
         self._secret.chmod(0o600)
@@ -66,6 +67,11 @@ class Hosts:
         self.services.pop(name).stop()
         self._threads.pop(name).join()
 
+    def fail(self, name: str) -> None:
+        """End a host's node without a word to the others."""
+        self.node(name).close()
+        self.stop(name)
+
     def node(self, name: str) -> Node:
         return self.services[name].node
 
@@ -78,7 +84,7 @@ class Hosts:
         return 0, ""
 
     def wait_until_all_are_ready(self) -> None:
-        eventually(lambda: all(self.ready(name)[0] == 200 for name in NAMES), what="all hosts are ready")
+        eventually(lambda: all(self.ready(name)[0] == 200 for name in self.names), what="all hosts are ready")
 
 
 @pytest.fixture

@@ -1,0 +1,20 @@
+"""What `setup`, forming and `status` say about a cluster of two voters."""
+
+from __future__ import annotations
+
+from typing import Final
+
+GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
+"""This command lets each host greylist while the other one is down."""
+
+
+def two_hosts_note(*, has_mail: bool) -> str:
+    """Return what the remaining host can and cannot do when the other one has failed."""
+    if has_mail:
+        abilities = (
+            "answers Postfix as on_unavailable says, keeps its tables, and releases held mail with --alone, "
+            "but takes no changes and holds no new mail"
+        )
+    else:
+        abilities = "answers local reads, but takes no changes"
+    return f"if one host fails, the other {abilities}; a third voter mends that (docs/two-hosts.md)"

@@ -1,0 +1,45 @@
+"""The first revision of the greylist's settings, which the founder makes as `init` was told.
+
+With `lab`, it has `lab` on; programs rely on that. With `two_hosts`, each host greylists while the other is down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.background import Background
+from raftcluster.mail.greylist.api import Greylist
+from raftcluster.membership.node_record import TWO_HOSTS
+
+
+class FirstSettings(Background):
+    """Makes that revision on the founder unless there is one, as soon as there is a leader. `facts` is node.json."""
+
+    def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:
+        self._greylist = greylist
+        self._author = facts["name"]
+        self._changes: dict[str, Value] = {}
+        self._reasons: list[str] = []
+        if facts["lab"]:
+            self._changes["lab"] = True
+            self._reasons.append("init --lab")
+        if facts.get(TWO_HOSTS):
+            self._changes["on_unavailable"] = "local"
+            self._reasons.append("a new cluster of two hosts")
+        super().__init__("first-settings", is_needed=bool(self._changes) and facts["founder"] == facts["node_id"])
+
+    def _run(self) -> None:
+        reason = ", ".join(self._reasons)
+        with suppress(Rejected):  # Another revision came first, or the node has stopped.
+            while not self._closed.is_set():
+                try:
+                    if not self._greylist.settings_revision(consistency="linearizable"):
+                        self._greylist.configure(self._changes, reason=reason, author=self._author, expect_revision=0)
+                    return
+                except (Unavailable, OutcomeUnknown):
+                    self._closed.wait(limits.RESEND_SECONDS)

@@ -1,0 +1,261 @@
+"""Releases without a quorum: the notes that this node keeps of them, and their way into the cluster.
+
+A note is on this node's disk before the delivery begins, so that the node never repeats a delivery unasked, even after
+a crash. Once there is a quorum, a thread reports each note with the ordinary commands `claim` and `finish`, which
+members of all versions know. The note then stays as long as its message, because the tables of a node that has lost
+power may be older than the report.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, Literal, NamedTuple
+
+from raftcluster import codec
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.events.catalogue import utc_time
+from raftcluster.internal.background import Background
+from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import by_code
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.features import UPKEEP
+from raftcluster.mail.quarantine.machine import (
+    KINDS,
+    NAME,
+    AlreadyDelivered,
+    Claimed,
+    DeliveryFailed,
+    Release,
+    UnknownMessage,
+    read_message,
+    read_release,
+)
+from raftcluster.storage.local import LocalStore
+
+log = logging.getLogger("raftcluster.quarantine")
+
+RETRY_SECONDS: Final = 0.5
+"""The pause between two attempts to report the notes. Until one succeeds, other hosts can release the message too."""
+REJECTED_SECONDS: Final = 60.0
+"""The pause after the cluster has rejected a report, as it does a second delivery while a member runs version 0.2."""
+TIDY_SECONDS: Final = 3_600.0
+"""This often, the notes of messages that have gone are deleted."""
+REPORT_CLAIM_MILLISECONDS: Final = 30_000
+"""The claim of a report lasts this long. It only has to cover the next command."""
+
+_PREFIX: Final = b"quarantine alone "
+_UNKNOWN: Final = "it is not known whether the mail server has accepted it: look into its log"
+
+
+class Note(NamedTuple):
+    """One release without a quorum."""
+
+    message: bytes
+    number: int
+    time: int
+    """The milliseconds since the epoch at which the release began, by this host's clock."""
+    author: str
+    outcome: Literal["unknown", "delivered"] = "unknown"
+    answer: str = _UNKNOWN
+    """The mail server's answer."""
+    is_reported: bool = False
+
+    @property
+    def key(self) -> bytes:
+        """The key of the note in the node's own store."""
+        return _PREFIX + self.message + self.number.to_bytes(2, "big") + self.time.to_bytes(8, "big")
+
+    @property
+    def detail(self) -> str:
+        """The text for the audit trail. By its time, a report that is repeated finds that it was made before."""
+        text = f"released alone at {utc_time(self.time)}: {self.answer}"
+        return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
+
+
+class AloneReleases(Background):
+    """Keeps the notes, and reports them on a thread that starts with the first one. Thread: any."""
+
+    def __init__(self, host: Host, local: LocalStore, enable_feature: Callable[[str], None]) -> None:
+        super().__init__("quarantine-alone", close_seconds=5.0)
+        self._host = host
+        self._local = local
+        self._enable_feature = enable_feature
+        self._lock = threading.Lock()
+        self._alone: set[tuple[bytes, int]] = set()
+        """The messages and recipients whose release without a quorum is under way."""
+        self._ordinary: Counter[tuple[bytes, int]] = Counter()
+        """Likewise for ordinary releases."""
+        rows = [local.get(key) for key in local.keys(_PREFIX)] if local.begun else []
+        notes = [Note(*codec.unpack(row)) for row in rows if row is not None]
+        self._notes = {note.key: note for note in notes}
+
+    def start(self) -> None:
+        """Start the thread if there are notes, unless it runs."""
+        with self._lock:
+            if self._notes and self._thread.ident is None:
+                super().start()
+
+    def unreported(self) -> list[Note]:
+        """Return the notes that the cluster does not know yet, the oldest first."""
+        with self._lock:
+            notes = [note for note in self._notes.values() if not note.is_reported]
+        return sorted(notes, key=lambda note: note.time)
+
+    def with_notes(self, ident: bytes, release: Release) -> Release:
+        """Return a release from the tables as it will be once this node's notes are reported."""
+        for note in self.unreported():
+            if (note.message, note.number) != (ident, release.number):
+                continue
+            release = release._replace(node=self._host.name, author=note.author, since=note.time, detail=note.detail)
+            if note.outcome == "delivered":
+                release = release._replace(state="delivered", deliveries=release.deliveries + 1)
+        return release
+
+    @contextmanager
+    def ordinary(self, ident: bytes, number: int) -> Iterator[None]:
+        """Enclose an ordinary release. Raises `Claimed` while the cluster does not know of a release without it."""
+        recipient = (ident, number)
+        with self._lock:
+            if recipient in self._alone or any(not note.is_reported for note in self._notes_of(recipient)):
+                raise Claimed(
+                    f"the release to recipient {number} without a quorum is not recorded in the cluster yet",
+                    subject=ident.hex(),
+                    remedy="wait for that, and see `raftcluster quarantine show`",
+                )
+            self._ordinary[recipient] += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._ordinary -= Counter([recipient])
+
+    @contextmanager
+    def exclusive(self, ident: bytes, number: int, *, again: bool) -> Iterator[None]:
+        """Enclose a release without a quorum.
+
+        Raises `Claimed` during another release to this recipient, and without `again` `AlreadyDelivered` after one.
+        """
+        recipient = (ident, number)
+        with self._lock:
+            if recipient in self._alone or recipient in self._ordinary:
+                raise Claimed(
+                    f"this node is releasing it to recipient {number} right now",
+                    subject=ident.hex(),
+                    remedy="wait for its outcome",
+                )
+            if not again and (notes := self._notes_of(recipient)):
+                raise AlreadyDelivered(
+                    f"for recipient {number} it was {notes[-1].detail}",
+                    subject=ident.hex(),
+                    remedy="if it has not arrived, release it with `again`",
+                )
+            self._alone.add(recipient)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._alone.remove(recipient)
+            self.start()
+            self.wake()
+
+    def deliver(self, ident: bytes, number: int, author: str, send: Callable[[], str]) -> None:
+        """Write a note, call `send`, and add its answer to the note. Call this within `exclusive`."""
+        note = Note(ident, number, time.time_ns() // 1_000_000, author)
+        self._write(note)
+        try:
+            answer = send()
+        except DeliveryFailed:
+            self._delete(note)
+            raise
+        note = note._replace(outcome="delivered", answer=answer)
+        log.warning("message %s, recipient %d, by %s: %s", ident.hex(), number, author or "somebody", note.detail)
+        try:
+            self._write(note)
+        except RaftclusterError as error:  # The message is delivered, and the first note still bars a repetition.
+            log.warning("the outcome of this release is kept in memory only: %s", error)
+            with self._lock:
+                self._notes[note.key] = note
+
+    def _notes_of(self, recipient: tuple[bytes, int]) -> list[Note]:
+        return [note for note in self._notes.values() if (note.message, note.number) == recipient]
+
+    def _write(self, note: Note) -> None:
+        self._local.put(note.key, codec.pack(list(note)))
+        with self._lock:
+            self._notes[note.key] = note
+
+    def _delete(self, note: Note) -> None:
+        self._local.delete(note.key)
+        with self._lock:
+            del self._notes[note.key]
+
+    # ---- The thread
+
+    def _run(self) -> None:
+        while not self._closed.is_set():
+            self._wake.clear()
+            with self._lock:
+                notes = [note for note in self._notes.values() if (note.message, note.number) not in self._alone]
+            pause = TIDY_SECONDS
+            for note in sorted(notes, key=lambda note: (note.is_reported, note.time)):
+                try:
+                    self._settle(note)
+                except (Claimed, AlreadyDelivered):  # Another node is releasing it, or reporting a note of its own.
+                    pause = RETRY_SECONDS
+                except Rejected as error:
+                    log.warning("the release of message %s is not recorded yet: %s", note.message.hex(), error)
+                    pause = min(pause, REJECTED_SECONDS)
+                except RaftclusterError:  # There is no quorum yet, or the node is stopping.
+                    pause = RETRY_SECONDS
+                    break
+            self._wake.wait(pause)
+
+    def _settle(self, note: Note) -> None:
+        """Report a note unless that is done, and delete it if its message has gone."""
+        try:
+            release = self._read(note)
+        except UnknownMessage:
+            if not note.is_reported:
+                log.warning("message %s has gone before it could be recorded as %s", note.message.hex(), note.detail)
+            self._delete(note)
+            return
+        if note.is_reported:
+            return
+        # A delivery that may have happened must not make a certain one count as failed.
+        is_superseded = note.outcome == "unknown" and release.state == "delivered"
+        is_recorded = (release.node_id, release.detail) == (self._host.id, note.detail)
+        if not is_recorded and not is_superseded:
+            outcome = [note.outcome == "delivered", note.detail, note.author, self._host.name]
+            self._propose(["finish", note.message, note.number, self._claim(note, release), *outcome])
+        self._write(note._replace(is_reported=True))
+
+    def _claim(self, note: Note, release: Release) -> int:
+        """Return the token of a claim under which the note can be reported."""
+        if release.state == "claimed" and (release.node_id, release.author) == (self._host.id, note.author):
+            return release.token  # An earlier attempt has made this claim.
+        claimer = [self._host.id, self._host.name, note.author, REPORT_CLAIM_MILLISECONDS]
+        command: list[Value] = ["claim", note.message, note.number, *claimer]
+        if release.state == "delivered":
+            self._enable_feature(UPKEEP)
+            command = ["claim-again", *command[1:], release.token]
+        token, _ = self._propose(command)
+        return int(token)
+
+    def _propose(self, command: list[Value]) -> Value:
+        try:
+            return self._host.propose(NAME, command)
+        except Rejected as error:
+            raise by_code(error, KINDS) from error
+
+    def _read(self, note: Note) -> Release:
+        def read(tables: ReadTables, now: int) -> Release:
+            return read_release(tables, read_message(tables, now, note.message), note.number)
+
+        return self._host.query(NAME, read, consistency="linearizable")

@@ -1,0 +1,158 @@
+"""One of two hosts fails: what docs/two-hosts.md says that the other one can do."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.internal import limits
+from raftcluster.lifecycle.forming import empty_host
+from raftcluster.mail.greylist.extension import STRANGERS_PASS
+from raftcluster.mail.quarantine import api
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
+from raftcluster.mail.quarantine.remote import CALLS
+from tests.mail.quarantine.test_replacing import Hosts
+from tests.support.commands import run
+from tests.support.helpers import eventually
+from tests.support.smtp_server import SmtpServer
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Iterator[Hosts]:
+    caplog.set_level(logging.INFO, "raftcluster.forming")
+    monkeypatch.setattr(limits, "FORMING_SECONDS", 0.2)
+    monkeypatch.setattr(empty_host, "FORMING_RETRY_SECONDS", 0.2)
+    monkeypatch.setattr(limits, "JOIN_BURST", 10_000)
+    with SmtpServer() as postfix:
+        two = Hosts(tmp_path, postfix, ("mx1", "mx2"))
+        try:
+            for name in two.names:
+                two.start(name)
+            two.wait_until_all_are_ready()
+            yield two
+        finally:
+            for name in list(two.services):
+                two.stop(name)
+
+
+def hold(hosts: Hosts) -> str:
+    """Hold a message for three recipients, and return its id when both hosts have its file."""
+    envelope = Envelope("a@example.net")
+    for name in ("ann", "bob", "cleo"):
+        envelope.rcpt(f"{name}@example.org")
+    keepers = [hosts.node(name).keeper for name in hosts.names]
+    assert keepers[0] is not None
+    ident = keepers[0].hold(envelope, b"Subject: urgent\r\n\r\nbody\r\n")
+    eventually(lambda: all(each and ident in each.store for each in keepers), what="both hosts have the message")
+    return ident
+
+
+def start_alone(hosts: Hosts, name: str) -> None:
+    hosts.start(name)
+    eventually(lambda: run(hosts.folder / name, "quarantine", "list").returncode == 0, what=f"{name} answers")
+
+
+def acts(hosts: Hosts, name: str) -> list[tuple[str, str]]:
+    """Return the audited acts on held messages with their recipients, the oldest first."""
+    audited = [each for each in hosts.node(name).audit() if each.log == "quarantine"]
+    return [(each.action, each.subject.split()[-1].partition("@")[0]) for each in reversed(audited)]
+
+
+def test_two_formed_hosts_greylist_alone_and_say_what_they_can_do(
+    hosts: Hosts, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = hosts.node("mx1")
+    assert node.greylist.settings().on_unavailable == "local"
+    assert sum("two hosts: if one host fails" in each.getMessage() for each in caplog.get_records("setup")) == 2
+    assert "if one host fails, the other" in run(hosts.folder / "mx1", "status").stdout
+    assert STRANGERS_PASS not in node.status()["warnings"]
+
+    node.greylist.configure({"on_unavailable": None})
+    eventually(lambda: STRANGERS_PASS in node.status()["warnings"], what="the status names the setting")
+    node.greylist.configure({"on_unavailable": "pass"})
+    eventually(lambda: STRANGERS_PASS not in node.status()["warnings"], what="an operator's choice is accepted")
+
+    hosts.fail("mx1")
+    hosts.start("mx1")
+    hosts.wait_until_all_are_ready()
+    assert hosts.node("mx1").greylist.settings(consistency="linearizable").on_unavailable == "pass"
+
+
+def test_the_survivor_releases_once_and_records_that_after_its_own_restart(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ident = hold(hosts)
+    path = hosts.folder / "mx1"
+    hosts.fail("mx2")
+    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    quarantine = hosts.node("mx1").quarantine
+    with pytest.raises(Unavailable, match=f"raftcluster quarantine release {ident} 1 --alone"):
+        quarantine.release(ident, 1, deadline=0.2)
+    assert run(path, "quarantine", "release", ident, "--alone").returncode == 2
+    with pytest.raises(NoSuchRecipient):
+        quarantine.release_alone(ident, 70_000)
+    hosts.postfix.answers["RCPT"] = "450 later"
+    with pytest.raises(DeliveryFailed):
+        quarantine.release_alone(ident, 1)
+    del hosts.postfix.answers["RCPT"]
+    assert hosts.postfix.taken == []
+
+    done = run(path, "quarantine", "release", ident, "1", "--alone")
+    assert "handed to Postfix for ann@example.org: released alone at " in done.stdout
+    hosts.postfix.answers["."] = ""
+    with pytest.raises(OutcomeUnknown):
+        quarantine.release_alone(ident, 2)
+    del hosts.postfix.answers["."]
+
+    hosts.fail("mx1")
+    start_alone(hosts, "mx1")
+    quarantine = hosts.node("mx1").quarantine
+    assert [each.state for each in quarantine.show(ident).recipients] == ["delivered", "held", "held"]
+    assert "only mx1 knows of: 2" in run(path, "status").stdout
+    assert "--again" in run(path, "quarantine", "release", ident, "1", "--alone").stderr
+    with pytest.raises(AlreadyDelivered, match="not known whether"):
+        quarantine.release_alone(ident, 2)
+
+    hosts.start("mx2")
+    hosts.wait_until_all_are_ready()
+    with pytest.raises((AlreadyDelivered, Claimed)):
+        quarantine.release(ident, 1)
+    wanted = [("claimed", "ann"), ("delivered", "ann"), ("claimed", "bob"), ("failed", "bob")]
+    eventually(lambda: acts(hosts, "mx2") == wanted, what="the other host has the acts")
+    with pytest.raises(AlreadyDelivered):
+        hosts.node("mx2").quarantine.release(ident, 1)
+    assert len(hosts.postfix.taken) == 2
+    eventually(lambda: hosts.node("mx1").status()["warnings"] == [], what="nothing is left to record")
+
+    monkeypatch.setattr(api, "QUORUM_SECONDS", 30.0)
+    assert quarantine.release_alone(ident, 3).detail == "250 2.0.0 taken"
+
+
+def test_if_both_hosts_release_alone_the_mail_arrives_twice_and_is_counted_so(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ident = hold(hosts)
+    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    hosts.fail("mx2")
+    hosts.node("mx1").quarantine.release_alone(ident, 1, author="ann")
+    hosts.fail("mx1")
+    start_alone(hosts, "mx2")
+    hosts.node("mx2").quarantine.release_alone(ident, 1, author="bob")
+    hosts.start("mx1")
+    hosts.wait_until_all_are_ready()
+    eventually(lambda: acts(hosts, "mx1").count(("delivered", "ann")) == 2, what="both releases are recorded")
+    eventually(lambda: hosts.node("mx1").quarantine.show(ident).recipients[0].deliveries == 2, what="both count")
+    assert len(hosts.postfix.taken) == 2
+
+
+def test_neither_a_worker_nor_a_group_may_release_alone() -> None:
+    (call,) = (each for each in CALLS if each.name == "quarantine.release_alone")
+    assert not call.workers
+    assert not call.is_open_to("change")
