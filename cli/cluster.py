@@ -203,7 +203,10 @@ def status(watch: bool) -> None:
 @click.argument("node", required=False)
 @reason_option
 def transfer(node: str | None, reason: str) -> None:
-    """Transfer leadership to another voter. NODE is a name or id; the default is the voter with the newest log."""
+    """Transfer leadership to another voter. NODE is a name or id; the default is the voter with the newest log.
+
+    For 15 minutes afterwards, the leadership is not moved to a nearer or a preferred member.
+    """
     leader = control().transfer(node, reason=reason, author=author())
     name = next((each["name"] for each in control().members.list() if each["node_id"] == leader), leader)
     output.result({"leader": leader, "name": name}, f"{name} is the leader")
@@ -238,6 +241,7 @@ def _show_status(status: NodeStatus) -> None:
         "cluster": status["cluster_id"],
         "role": status["role"],
         "leader": leader or "none: no quorum, or an election is under way",
+        "preferred": ", ".join(status.get("preferred", ())),
         "term": status["term"],
         "applied": f"{status['applied_index']} of {status['commit_index']} committed",
         "cluster_time_ms": status["cluster_time_ms"],
@@ -259,5 +263,5 @@ def _show_status(status: NodeStatus) -> None:
         "export": mail_log.pop("export", None),
         "mail log": mail_log,
     }
-    shown = {name: value for name, value in facts.items() if value or name not in ("warnings", "failure")}
+    shown = {name: value for name, value in facts.items() if value or name not in ("preferred", "warnings", "failure")}
     output.document(shown | {name: block for name, block in blocks.items() if block})

@@ -52,6 +52,10 @@ def members(ctx: click.Context, removed: bool) -> None:
 
 def _show_members(found: list[dict[str, Any]]) -> None:
     rows = [{**row, "address": output.address(row)} for row in found]
+    preferred = control().status().get("preferred", ())
+    for row in rows:
+        if row["name"] in preferred and row["role"] != "removed":
+            row["role"] += " (preferred)"
     output.records("name", "address", "role", "generation", "product", "node_id")(rows)
 
 
@@ -113,6 +117,22 @@ def role(name: str, role: str, reason: str) -> None:
     """
     member = control().members.set_role(name, role, reason=reason, author=author())
     output.result(member, f"{member['name']} has the role {role}")
+
+
+@members.command()
+@click.argument("names", nargs=-1)
+@click.option("--none", "prefers_none", is_flag=True, help="Prefer no member any more.")
+@reason_option
+def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
+    """Prefer the members NAMES as the leader.
+
+    They take the place of those named before. The leadership goes to one of them that votes, is no arbiter, and has
+    been healthy and caught up for ten seconds.
+    """
+    if bool(names) == prefers_none:
+        raise click.UsageError("give either the names of the preferred members or --none")
+    preferred = control().members.prefer(names, reason=reason, author=author())
+    output.result({"preferred": preferred}, f"preferred as the leader: {', '.join(preferred) or 'no member'}")
 
 
 @members.command()

@@ -201,6 +201,8 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """In a cluster of two voters, this says what one can do when the other has failed. Otherwise it is empty."""
     arbiters: list[str]
     """These are the names of the arbiters among this node and its linked peers."""
+    preferred: NotRequired[list[str]]
+    """These are the names of the members that are preferred as the leader."""
     members: list[MemberRow]
     """This has a row for each member, as this node sees it."""
 

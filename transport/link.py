@@ -13,7 +13,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
-from raftcluster.transport import frames
+from raftcluster.transport import frames, sockets
 from raftcluster.transport.ports import Event, LinkInfo, Message
 from raftcluster.transport.trust import PeerConnection
 
@@ -59,6 +59,7 @@ class Link:
         self._pinged = 0.0
         self._begun: float | None = None  # arrival of the first part of an unfinished frame
         self._round_trip: float | None = None
+        self._distance: float | None = None
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False when the queue is full."""
@@ -133,6 +134,7 @@ class Link:
         self._decoder.trim()
         if now - self._pinged >= limits.PING_SECONDS:
             self._pinged = now
+            self._distance = sockets.least_round_trip(self._socket)
             self.send(frames.encode([PING, time.monotonic()]))
 
     def ask_relink(self) -> None:
@@ -161,6 +163,7 @@ class Link:
             round_trip=self._round_trip,
             queued=self.queued,
             hello=self.connection.hello,
+            distance=self._distance,
         )
 
     def _encrypt(self) -> None:

@@ -127,6 +127,8 @@ class LinkInfo:
     """Bytes accepted by `send` that the kernel has not taken yet."""
     hello: Mapping[str, Value]
     """The peer's statements about itself: product and version, schema, ... Its identity is never taken from here."""
+    distance: float | None = None
+    """This is the least round trip of the last minutes in seconds, as the kernel has measured it, or None."""
 
 
 class MessageStream(Protocol):

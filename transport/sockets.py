@@ -27,6 +27,9 @@ BACKLOG: Final = 128
 _BIND_ADDRESS_NO_PORT: Final = 24
 """Of ip(7): `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
 _LISTENING: Final = "0A"
+_LEAST_ROUND_TRIP: Final = Struct("=148xI")
+"""This reads the microseconds of `tcpi_min_rtt` from Linux's `struct tcp_info`."""
+_NOT_MEASURED: Final = 2**32 - 1
 
 
 def _keepalive(idle: int, interval: int, count: int) -> tuple[tuple[int, int, int], ...]:
@@ -192,6 +195,21 @@ def finish_sending(sock: Socket) -> None:
 def unacknowledged(sock: Socket) -> int:
     """Bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def least_round_trip(sock: Socket) -> float | None:
+    """Return the seconds of the connection's least round trip, or None if the kernel does not tell them.
+
+    The kernel looks back as far as `net.ipv4.tcp_min_rtt_wlen` says, which is five minutes by default.
+    """
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LEAST_ROUND_TRIP.size)
+    except OSError:
+        return None
+    if len(info) < _LEAST_ROUND_TRIP.size:
+        return None
+    (microseconds,) = _LEAST_ROUND_TRIP.unpack(info)
+    return None if microseconds in (0, _NOT_MEASURED) else float(microseconds) / 1e6
 
 
 def bound(listener: Socket) -> Address:

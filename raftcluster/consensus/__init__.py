@@ -3,7 +3,7 @@
 Begin with `replica`, which is one node without threads, sockets or disks. `runtime` is the thread that drives it.
 `pysyncobj_adapter` wraps the Raft engine, `guard` makes that engine safe, and `leadership` replaces a bad leader.
 `rollback_detector` keeps out members whose disks were rolled back, and `table_comparer` finds members whose tables
-differ.
+differ. `placement` keeps the leadership near a majority, or at a preferred host.
 
 This is the contract between these modules, their users and the storage:
 

@@ -10,6 +10,8 @@ Heartbeats keep a leader in office even if it serves no node, or not all. So aft
   grants in time.
 * A follower that is linked to all voters asks for the leadership if one of them hears it, but not the leader. It then
   *bridges* the broken link.
+
+`placement` uses the same transfer to move the leadership from a good leader to a nearer or a preferred voter.
 """
 
 from __future__ import annotations

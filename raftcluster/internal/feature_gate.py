@@ -54,6 +54,7 @@ CORE_FEATURES: Final = FeatureTable(
             "cluster fact standing",
             "cluster rule observer",
         ],
+        "raftcluster.preferred-leaders": ["cluster command prefer", "cluster fact preferred"],
         "raftcluster.rename-member": ["cluster command name"],
         "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
     },

@@ -24,6 +24,8 @@ from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
 from raftcluster.membership.features import Feature, listed
 from raftcluster.membership.member_commands import ADDRESSES, RENAME_MEMBER
+from raftcluster.membership.preference import FEATURE as PREFERRED_LEADERS
+from raftcluster.membership.preference import read_preference
 from raftcluster.membership.product import FEATURE as RENAME_PRODUCT
 from raftcluster.membership.records import ClusterFacts, Invitation, Member, product_name, rejected
 from raftcluster.membership.removal import Quorum, check_nobody_away
@@ -184,6 +186,49 @@ class Members:
             administer(self._host, ["product", product], author, reason)
 
     arename_product = twin(rename_product)
+
+    def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> list_[str]:
+        """Name the members that should lead, in place of those that were named before.
+
+        This does not wait for the leadership to move. It goes to a preferred voter that has been healthy and caught up
+        for ten seconds. A member that does not vote, or is an arbiter, does not get it. The call also ends the time for
+        which an earlier `Node.transfer` holds, and for which a member that has lost the leadership is passed over.
+
+        Args:
+            names: The preferred members, in any order. With an empty list, none is preferred.
+
+        Returns:
+            The sorted names of the preferred members.
+
+        Raises:
+            Rejected: A name is no member's (code `no-member`) or an observer's (`observer`), or a member is down or
+                of an older version when hosts are first preferred (`feature-missing`).
+        """
+        chosen = [self.get(name) for name in to_names(names)]
+        for member in chosen:
+            if member.role == "observer":
+                raise rejected(
+                    "observer",
+                    f"{member.name} is an observer, and cannot lead",
+                    subject=member.name,
+                    remedy=f"make it a voter first: raftcluster members role {member.name} voter",
+                )
+        node_ids = [member.node_id for member in chosen]
+        if not node_ids and PREFERRED_LEADERS not in read(self._host).enabled:
+            return []  # Nothing is to be undone, and the feature would bar the way back to an earlier version.
+        self.enable_feature(PREFERRED_LEADERS)
+        return list_(administer(self._host, ["prefer", node_ids], author, reason))
+
+    aprefer = twin(prefer)
+
+    def preferred(self) -> list_[str]:
+        """Return the sorted names of the members that are preferred as the leader."""
+        node_ids = self._host.query(MACHINE, lambda rows, time: read_preference(rows).node_ids)
+        if not node_ids:
+            return []
+        return [member.name for member in self.list() if member.node_id in node_ids]
+
+    apreferred = twin(preferred)
 
     def log(self, limit: int = 100) -> list_[MembershipChange]:
         """Return the newest `limit` changes of members and certificates from the audit trail, the newest first."""

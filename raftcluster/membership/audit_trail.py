@@ -183,6 +183,7 @@ ACTIONS: Final[Mapping[str, Callable[[ClusterTables, list[Any], Value], tuple[st
     "abort": lambda tables, given, result: ("abort", f"generation {given[0]}"),
     "overdue": lambda tables, given, result: _overdue(tables, given[0], result),
     "transfer": lambda tables, given, result: ("transfer", _member(tables, given[0]) or "to whoever has most"),
+    "prefer": lambda tables, given, result: ("prefer", ", ".join(result) or "no member"),
     "destroy": lambda tables, given, result: ("destroy", str(given[1])),
 }
 """Verb -> (action, subject) of an applied command, from its arguments and result; None when it has changed nothing."""

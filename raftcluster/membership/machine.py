@@ -34,6 +34,7 @@ from raftcluster.membership import (
     destruction,
     generations,
     member_commands,
+    preference,
     product,
     promotion,
     removal,
@@ -70,6 +71,7 @@ from raftcluster.membership.tables import (
 COMMANDS: Final[Commands] = {
     **generations.COMMANDS,
     **member_commands.COMMANDS,
+    **preference.COMMANDS,
     **product.COMMANDS,
     **promotion.COMMANDS,
     **removal.COMMANDS,
@@ -162,5 +164,6 @@ _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     DEMOTING: lambda value: type(unpack(value)) is str,
     OBSERVER_TOKENS: lambda value: all(type(each) is str for each in unpack(value)),
     STANDING: lambda value: all(type(each) is bytes for each in dict(unpack(value)).values()),
+    preference.PREFERRED: preference.is_preference,
     FORMER_PRODUCT: lambda value: type(unpack(value)) is str,
 }

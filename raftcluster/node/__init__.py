@@ -17,6 +17,7 @@ These modules build the node:
 These modules are about leadership:
 
 * `leader_view` tells who leads, and moves the leadership.
+* `leader_wishes` reads where the operator wants the leadership.
 * `arbiter` passes the leadership on from a node that is only meant to vote.
 
 These modules tell the operator what happens:

@@ -17,6 +17,7 @@ from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
 from raftcluster.config.api import Config
+from raftcluster.consensus.placement import Placement, PlacementPorts
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.errors import DataVersion, RaftclusterError, Rejected, Unavailable
 from raftcluster.events.audit import Audited
@@ -60,6 +61,7 @@ from raftcluster.node.auditor import Auditor
 from raftcluster.node.exclusions import Exclusions
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.leader_view import LeaderView
+from raftcluster.node.leader_wishes import read_wishes
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.no_leader import no_leader
 from raftcluster.node.overview import Overview
@@ -168,6 +170,7 @@ class CoreNode(Closing):
             self._build_apis()
             self._build_auditing()
             self._build_membership(roster)
+            self._build_placement()
             self._build_verification()
             self._build_monitoring(alarm_command)
             self._open_extensions()
@@ -295,6 +298,16 @@ class CoreNode(Closing):
         self.certs = self._membership.certs
         self.teardown = self._membership.destruction
         self._vote = OwnVote(self._runtime, self._replica, self._exclusions.rollback_detector)
+
+    def _build_placement(self) -> None:
+        """Build the part that keeps the leadership near a majority, or at a preferred host."""
+        replica = self._replica
+        ports = PlacementPorts(
+            distances=lambda: {peer: link.distance for peer, link in self.mesh.links().items() if link.distance},
+            wishes=lambda: read_wishes(replica.applier.tables("cluster"), replica.time()),
+            label=self.mesh.label,
+        )
+        self._placement = Placement(replica, self._exclusions.rollback_detector, ports, is_arbiter=self.is_arbiter)
 
     def _build_verification(self) -> None:
         """Build the comparison of all members' tables, which `verify` begins."""
@@ -729,7 +742,8 @@ class CoreNode(Closing):
     def transfer(self, node: str | None = None, *, reason: str = "", author: str = "", deadline: float = 5.0) -> str:
         """Move the leadership to another member, and wait until that one leads.
 
-        The request is committed first, so that the audit log has it.
+        The request is committed first, so that the audit log has it. For 15 minutes afterwards, the leadership is not
+        moved to a nearer or a preferred member.
 
         Args:
             node: The name or the id of the new leader. By default it is the other voter with the longest log. If it
@@ -781,13 +795,14 @@ class CoreNode(Closing):
 
     def _status(self) -> NodeStatus:
         # All tables are read in one call, because waking the tick thread costs more than these reads.
-        own, matched, config_revision, config_applied, members = self._runtime.call(
+        own, matched, config_revision, config_applied, members, preferred = self._runtime.call(
             lambda replica: (
                 node_status(replica, self.facts, self._runtime.failure),
                 match_indexes(replica),
                 self.config.revision(),
                 self.config.reports(),
                 self.members.list(),
+                self.members.preferred(),
             )
         )
         names = {each.node_id: each.name for each in members}
@@ -797,6 +812,9 @@ class CoreNode(Closing):
             warnings.append(f"this node was renamed to {names[self.id]}: restart it")
         arbiter_ids = arbiters(self.mesh, self.facts)
         voters = sum(each.role == "voter" for each in members)
+        for member in members:
+            if member.name in preferred and (member.node_id in arbiter_ids or member.role == "observer"):
+                warnings.append(f"{member.name} is preferred, but arbiters and observers do not lead: prefer another")
         rows = [member_row(each, links.get(each.node_id), own, matched.get(each.node_id)) for each in members]
         status: NodeStatus = {
             **own,
@@ -808,6 +826,7 @@ class CoreNode(Closing):
             "two_hosts": two_hosts_note(has_mail=self.has_mail) if voters == 2 else "",
             "schemas": self.schemas(),
             "arbiters": sorted(names.get(each, each) for each in arbiter_ids),
+            "preferred": preferred,
             **self._monitor.status(),
             **self._membership.status(),
             "members": rows,

@@ -151,6 +151,14 @@ class RemoteMembers(ApiPart):
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Value:
         """Give a member another name, and return its record."""
 
+    @CALLS.declared("members.prefer", right="change")
+    def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> Value:
+        """Name the members that should lead, or none with an empty list. Return their sorted names."""
+
+    @CALLS.declared("members.preferred", right="read")
+    def preferred(self) -> Value:
+        """Return the sorted names of the members that are preferred as the leader."""
+
     @CALLS.declared("members.rename_product")
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> Value:
         """Give the cluster's product another name. Then restart the nodes one by one with it."""

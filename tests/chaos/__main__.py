@@ -7,6 +7,8 @@
         Check the exact timing at all pairs of nodes, whatever happens to the leader meanwhile.
     ./run chaos --kills N [--nodes 3|4|5] [--seed N]
         Kill the leader N times with SIGKILL while checks are counted.
+    ./run chaos --distance
+        Measure checks at a near host, before and after the leadership has left a far one.
     ./run chaos --power [--long] [--seconds S] [--seed N]
         Cut the power at every kind of moment, on disks that lose what was not synced.
 
@@ -31,6 +33,7 @@ from pathlib import Path
 
 from tests.chaos.campaign import Plan, campaign
 from tests.chaos.counting import counting
+from tests.chaos.distance import distance
 from tests.chaos.failover import failover
 from tests.chaos.faults import KINDS
 from tests.chaos.power import power
@@ -66,6 +69,7 @@ def main() -> int:
     parser.add_argument("--matrix", action="store_true", help="only the exact timing of waits; see `timing`")
     parser.add_argument("--kills", type=int, metavar="N", help="only count, and kill leaders, N times; see `counting`")
     parser.add_argument("--power", action="store_true", help="only loss of power; see `power`")
+    parser.add_argument("--distance", action="store_true", help="only a far leader; see `distance`")
     wanted = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("namespaces, mounts and file systems need root")
@@ -85,6 +89,8 @@ def main() -> int:
             good = matrix(directory, wanted.seed, wanted.nodes)
         elif wanted.kills:
             good = counting(directory, wanted.seed, wanted.nodes, wanted.kills)
+        elif wanted.distance:
+            good = distance(directory, wanted.seed)
         elif wanted.power:
             good = power(directory, wanted.seed, seconds)
         else:

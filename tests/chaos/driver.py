@@ -164,6 +164,11 @@ class Driver:
     def transfer(self, target: str | None) -> str:
         return self.node.transfer(target)
 
+    def take_lead(self) -> bool:
+        """Ask for the leadership without an operator's transfer, as if by an election. Return True if it is here."""
+        self.node._runtime.call(lambda replica: replica.leadership.transfer(replica.me))
+        return self.node.status()["role"] == "leader"
+
     def configure(self, changes: dict[str, Any]) -> int:
         return self.node.greylist.configure(changes)
 

@@ -99,6 +99,25 @@ def test_commands_take_names_in_any_case_and_an_arbiter_serves_no_mail(data: Pat
         assert (node.name, node.is_arbiter, node.config.get("a/b")) == ("vote", True, 1)
 
 
+def test_a_preferred_member_is_shown_and_an_arbiter_is_warned_of(data: Path) -> None:
+    def command(words: str, exit_code: int = 0) -> str:
+        result = CliRunner().invoke(main, ["-C", str(data), *words.split()])
+        assert result.exit_code == exit_code, result.output
+        return result.output
+
+    with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
+        service.node.members.enable_feature("raftcluster.preferred-leaders", deadline=60)
+        assert "or --none" in command("members prefer", 2)
+        assert "or --none" in command("members prefer mx3 --none", 2)
+        assert "mx4 is no member" in command("members prefer mx4", Rejected.exit_code)
+        assert command("members prefer MX3 --reason nearest") == "preferred as the leader: mx3\n"
+        assert "voter (preferred)" in command("members")
+        assert "mx3 is preferred, but arbiters and observers do not lead" in command("status")
+        assert "nearest" in command("audit")
+        assert command("members prefer --none") == "preferred as the leader: no member\n"
+        assert "preferred" not in command("status")
+
+
 def test_a_refused_address_is_not_kept(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     before = (data / "node.json").read_text()

@@ -91,6 +91,7 @@ def _next(source: Source, view: ClusterView) -> list[list[Any]]:
         ["amended", number, node, signed],
         ["address", node, "192.0.2.3", 9777 + source.below(3)],
         ["promoted", node],
+        ["prefer", [node]],
         ["leaving", node],
         ["removed", node],
         ["revoke", token],

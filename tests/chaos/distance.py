@@ -1,0 +1,73 @@
+"""Measures what a far leader costs a near host, and that the leadership leaves it: `./run chaos --distance`.
+
+The host that founds the cluster, and leads it at first, is 40 ms from the two others in each direction.
+"""
+
+from __future__ import annotations
+
+import statistics
+import time
+from pathlib import Path
+
+from tests.chaos.cluster import Cluster
+from tests.chaos.nodes import NodeProcess
+from tests.support.helpers import eventually
+
+DELAY_SECONDS = 0.040
+CHECKS = 25
+MOVE_SECONDS = 90.0
+"""The leadership must have left the far host within this time."""
+LOAD_SECONDS = 30.0
+"""Afterwards, clients work on all nodes for this long, and the leadership must not return."""
+
+
+class FarFounderCluster(Cluster):
+    """Has its delays from the first packet on, because the kernel remembers a short round trip for minutes."""
+
+    def _start(self) -> None:
+        far, *near = (node.number for node in self.nodes)
+        pairs = [pair for each in near for pair in ((far, each), (each, far))]
+        self.network.rules({pair: {"delay": DELAY_SECONDS} for pair in pairs})
+        super()._start()
+
+
+def measure(node: NodeProcess, leader: NodeProcess) -> float:
+    """Print and return the median milliseconds of checks that `node` makes one after the other while `leader` leads."""
+    seconds = []
+    for number in range(CHECKS):
+        mail = {"client": "192.0.2.7", "sender": f"{leader.name}@example.net", "recipient": f"r{number}@example.org"}
+        began = time.monotonic()
+        ((_, _, is_degraded),) = node.ask("checks", [mail])
+        ended = time.monotonic()
+        if node.ask("status")["leader"] != leader.id:
+            break
+        if not is_degraded:
+            seconds.append(ended - began)
+    assert seconds, f"{leader.name} has lost the leadership before the first check"
+    median = 1000 * statistics.median(seconds)
+    print(f"{leader.name} leads: {median:.1f} ms at {node.name} (median of {len(seconds)} checks)")
+    return median
+
+
+def distance(directory: Path, seed: int) -> bool:
+    """Print the medians at the near hosts. Return True if they have halved, and the far host has not led again."""
+    with FarFounderCluster(3, directory, seed, faulty_disks=False, load=False) as cluster:
+        far, *near = cluster.nodes
+        eventually(lambda: far.ask("take_lead"), MOVE_SECONDS, "the far host leads")
+        led_since = time.monotonic()
+        before = measure(near[0], far)
+
+        eventually(lambda: cluster.leader() is not far, MOVE_SECONDS, "the leadership leaves the far host")
+        print(f"the leadership has moved {time.monotonic() - led_since:.0f} s after the far host had it")
+        leader = cluster.leader()
+        (follower,) = (node for node in near if node is not leader)
+        after = measure(follower, leader)
+
+        term = cluster.ask(leader, "status")["term"]
+        for node in cluster.nodes:
+            node.ask("load", seed)
+        cluster.wait(LOAD_SECONDS)
+        leader = cluster.leader()
+        elections = cluster.ask(leader, "status")["term"] - term
+        print(f"{elections} elections in {LOAD_SECONDS:.0f} s under load")
+        return after < before / 2 and leader is not far

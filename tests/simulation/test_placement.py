@@ -1,0 +1,210 @@
+"""Where the leadership goes in clusters whose links have unequal delays, and that it stays there."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from functools import partial
+
+import pytest
+
+from raftcluster.consensus import messages
+from raftcluster.consensus.placement import PASS_OVER_SECONDS, STEADY_SECONDS, Placement, PlacementPorts, Wishes
+from tests.simulation.light_cluster import LightCluster, LightNode
+from tests.simulation.world import World
+
+MOVE_SECONDS = 2 * STEADY_SECONDS + 6
+"""A node that has just started gets the leadership within this time, if it gets it at all."""
+FAR = 0.040
+
+
+class PlacedNode(LightNode):
+    """Has a placement, and plays the kernel: it remembers the least of the round trips that it draws for each link."""
+
+    def start(self):
+        super().start()
+        sites = self.cluster
+        self._round_trips = defaultdict(partial(deque, maxlen=300))
+        if self.name not in sites.released:
+            ports = PlacementPorts(self._distances, lambda: sites.wishes, str)
+            Placement(self.replica, self.rollback_detector, ports, is_arbiter=self.name in sites.arbiters)
+
+    def link_up(self, host):
+        kinds = [kind for kind in messages.ADDED if kind != "prospect" or host not in self.cluster.released]
+        self.run(lambda: self.rollback_detector.link_up(host, kinds))
+
+    def receive(self, peer, message, note):
+        if self.name in self.cluster.released:
+            assert message["type"] != "prospect"
+        super().receive(peer, message, note)
+
+    def _distances(self):
+        sites = self.cluster
+        for peer in sorted(self.replica.guard.linked):
+            round_trip = sites.delay(self.name, peer) + sites.delay(peer, self.name)
+            self._round_trips[peer].append(round_trip + sites.busy.get(peer, 0.0))
+        return {peer: min(seen) for peer, seen in self._round_trips.items()}
+
+
+class Sites(LightCluster):
+    """Begins with n1 as its leader. The nodes in `far` are at one site, and the others at a second one."""
+
+    def __init__(self, size=3, *, far=(), gap=FAR, jitter=0.0, arbiters=(), released=()):
+        super().__init__(World("placement"), size, 1000, (), PlacedNode)
+        self.far = far
+        self.gap = gap
+        self.jitter = jitter
+        self.arbiters = arbiters
+        self.released = released
+        """These nodes behave as those of release 0.2, which have no placement."""
+        self.busy = {}
+        """Maps a node to the seconds by which it answers late, so that its peers measure too much."""
+        self.wishes = Wishes()
+        self.network._delay = self.delay
+        for node in self.nodes.values():
+            node.start()
+        assert self.wait(10, self.leader)
+        if self.leader() != "n1":
+            self.transfer("n1")
+
+    def delay(self, source, target):
+        between = self.gap if (source in self.far) != (target in self.far) else 0.0
+        return 0.0002 + between + self.jitter * self.world.random.random() ** 2
+
+    def leader(self):
+        return next((node.name for node in self.running if node.replica.engine.is_leader), None)
+
+    def term(self):
+        return max(node.replica.engine.term for node in self.running)
+
+    def transfer(self, name):
+        """Move the leadership as an operator does, and let the time pass for which that holds."""
+        wishes = self.wishes
+        self.wishes = wishes._replace(is_held=True)
+        self.wait(1)
+        leader = self.nodes[self.leader()]
+        leader.run(partial(leader.replica.leadership.transfer, name))
+        self.wait(1)
+        assert self.leader() == name
+        self.wishes = wishes
+
+    def prefer(self, *names):
+        self.wishes = Wishes(names, named_at=self.wishes.named_at + 1)
+
+    def comes_to_lead(self, *names, seconds=MOVE_SECONDS):
+        return self.wait(seconds, lambda: self.leader() in names)
+
+    def stays(self, seconds=MOVE_SECONDS):
+        """Return True if there is no election in this time, during which a command is committed every two seconds."""
+        self.wait(1)
+        term = self.term()
+        for _ in range(int(seconds / 2)):
+            assert self.write(5)
+            self.wait(2)
+        return self.term() == term
+
+    def restart(self, name):
+        self.nodes[name].crash()
+        assert self.wait(10, self.leader)
+        self.nodes[name].start()
+
+
+@pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
+def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
+    sites = Sites(size, far=far, jitter=0.02)
+    term = sites.term()
+    assert sites.comes_to_lead(*(sites.nodes.keys() - set(far)))
+    assert sites.stays()
+    assert sites.term() == term + 1
+
+
+@pytest.mark.parametrize(
+    "layout",
+    [
+        pytest.param({"jitter": 0.1}, id="equal hosts with jitter"),
+        pytest.param({"far": ["n1"], "gap": 0.004}, id="a small gain"),
+        pytest.param({"size": 2, "far": ["n1"]}, id="two hosts"),
+        pytest.param({"size": 4, "far": ["n1", "n2"]}, id="two equal sites"),
+        pytest.param({"far": ["n1"], "released": ["n2", "n3"]}, id="near hosts of release 0.2"),
+        pytest.param({"far": ["n1"], "released": ["n1"]}, id="a leader of release 0.2"),
+    ],
+)
+def test_the_leadership_stays_without_a_clearly_better_place(layout):
+    assert Sites(**layout).stays()
+
+
+@pytest.mark.parametrize("busy", [["n1"], ["n2", "n3"]])
+def test_a_busy_host_is_not_a_far_one(busy):
+    sites = Sites()
+    sites.busy = dict.fromkeys(busy, 0.1)
+    for node in sites.nodes.values():
+        node._round_trips.clear()
+    assert sites.stays()
+
+
+@pytest.mark.parametrize("other", ["arbiters", "released"])
+def test_an_arbiter_or_a_released_node_counts_for_the_majority_but_is_not_chosen(other):
+    sites = Sites(far=["n1"], **{other: ["n2"]})
+    sites.prefer("n2")
+    assert sites.comes_to_lead("n2", "n3")
+    assert sites.leader() == "n3"
+
+
+def test_an_operators_transfer_is_respected_while_it_holds():
+    sites = Sites(far=["n1"])
+    sites.wishes = Wishes(["n2"], is_held=True)
+    assert sites.stays()
+    sites.wishes = Wishes(["n2"])
+    assert sites.comes_to_lead("n2")
+
+
+def test_a_preferred_host_leads_although_it_is_far_and_the_nearer_of_two_is_chosen():
+    sites = Sites(far=["n3"])
+    sites.prefer("n3")
+    assert sites.comes_to_lead("n3")
+    assert sites.stays()
+    sites.prefer("n2", "n3")
+    assert sites.comes_to_lead("n2")
+
+
+def test_a_preferred_host_with_a_wrong_clock_is_not_chosen():
+    sites = Sites()
+    sites.nodes["n2"].replica.clock.wall = lambda: 1000 * (sites.world.time + 60)
+    sites.prefer("n2")
+    assert sites.stays()
+
+
+def test_a_preferred_host_that_lacks_a_link_is_chosen_only_when_it_has_it_again():
+    sites = Sites()
+    sites.network.block("n2", "n3")
+    sites.network.block("n3", "n2")
+    sites.prefer("n2")
+    assert sites.stays()
+    sites.network.unblock()
+    assert sites.comes_to_lead("n2")
+
+
+def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership():
+    sites = Sites()
+    sites.nodes["n2"].disk.kick = lambda: None
+    sites.prefer("n2")
+    leadership = sites.nodes["n1"].replica.leadership
+    for _ in range(int(MOVE_SECONDS)):
+        assert sites.write(1, among=[sites.nodes["n1"]])
+        assert not sites.wait(1, lambda: leadership.is_transferring)
+    assert sites.leader() == "n1"
+
+
+def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is_named_again():
+    first_wait, second_wait, *_ = PASS_OVER_SECONDS
+    sites = Sites()
+    sites.prefer("n2")
+    assert sites.comes_to_lead("n2")
+    sites.wait(1)
+    sites.restart("n2")
+    assert not sites.comes_to_lead("n2", seconds=first_wait)
+    assert sites.comes_to_lead("n2")
+    sites.wait(1)
+    sites.restart("n2")
+    assert not sites.comes_to_lead("n2", seconds=min(second_wait, first_wait + MOVE_SECONDS))
+    sites.prefer("n2")
+    assert sites.comes_to_lead("n2")
