@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 import raftcluster
 from raftcluster.cli import output
@@ -203,8 +204,12 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
 
     FILE may be - for standard input. This host is its only node; start it with `raftcluster serve`. The
     cluster has a new id and new certificates: the other hosts have to join it.
+
+    Without --node, this host keeps the name that it has among the members in the backup.
     """
     program = load_app(app)
+    if click.get_current_context().get_parameter_source("node_name") is ParameterSource.DEFAULT:
+        new["node"] = None
     with _stored(file) as stored:
         done = raftcluster.restore(
             data_directory(), stored, cluster=name, reason=reason, author=author(), progress=progress, **program, **new

@@ -86,6 +86,13 @@ class _WithVariables(click.Command):
     help="File with the secret that --peers share: 32 random bytes or more.",
 )
 @click.option("--node", help="This host's name in --peers, if neither its addresses nor its host name show it.")
+@click.option(
+    "--marks",
+    type=click.Path(),
+    metavar="DIR",
+    help="With --peers: folder, on another volume than the data, for the mark that this host was a member.",
+    show_default="beside the data directory",
+)
 @click.option("--no-firewall", is_flag=True, help="With --peers: leave the port of a new node open to all hosts.")
 @click.option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
 @click.option("--listen", type=Address(), help="New address to listen on for other nodes; it is stored.")

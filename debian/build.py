@@ -22,7 +22,7 @@ from raftcluster.cli.main import main
 from raftcluster.hosts.deployment import artefact
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import GLIBC, SUMS, WHEELS, Artefact
-from raftcluster.hosts.installation.paths import DIRECTORY, FILES, KEEP_FILES, OPTIONS, USER, unit
+from raftcluster.hosts.installation.paths import DIRECTORY, FILES, KEEP_FILES, MARKS, OPTIONS, USER, unit
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
@@ -148,12 +148,16 @@ Data and keys of the node, and the messages in quarantine.
 .TP
 {FILES}
 Tables that all hosts share, for Postfix. They stay after a purge.
+.TP
+{MARKS}
+The mark that this host was a member, which keeps it from founding a second cluster.
 """
 
 
 def _filled(text: str, pushed: Artefact) -> str:
     steps = {"ENVIRONMENT": scripts.ENVIRONMENT, "ACCOUNT": scripts.ACCOUNT, "SENDMAIL": scripts.SENDMAIL}
     steps["KEEP_FILES"] = KEEP_FILES
+    steps["MARKS"] = MARKS
     for name, value in {"HOME": HOME, "ID": pushed.id, "USER": USER, "DIRECTORY": DIRECTORY, **steps}.items():
         text = text.replace(f"@{name}@", value)
     return text

@@ -55,8 +55,11 @@ _UNFINISHED: Final = {
     f".{BEFORE}.new",
     ".VERSION.new",
     DESTROYED,
+    "control.sock",
+    "read.sock",
+    "change.sock",
 }
-"""Names that an interrupted `create` may leave."""
+"""Names that an interrupted `create` may leave, or a host that was killed while it waited for its cluster."""
 
 _NODE: Final[dict[str, type]] = {
     **dict.fromkeys(("node_id", "name", "cluster_id", "cluster", "founder", "product"), str),

@@ -172,7 +172,7 @@ def _dial(
         sock = sockets.dial(address, deadline, lambda sock: on_connecting(partial(sockets.abort, sock)), origin)
     except OSError as error:
         remedy = "is raftcluster running there?"
-        if isinstance(error, TimeoutError) and (sources := _sources(origin, address[0])):
+        if isinstance(error, TimeoutError) and (sources := sockets.sources(origin, address[0])):
             remedy += f" Its firewall must admit {sources}, from which this host connects: invite NAME --address"
         raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
     stream = Stream(sock, channel)
@@ -191,11 +191,6 @@ def _dial(
         der = channel.peer_certificate()
         stream.peer_certificate = certificates.pem_of(der) if der else None
     return stream
-
-
-def _sources(origin: str, host: str) -> str:
-    found = (each or sockets.source(far) for far in sockets.addresses(host) for each in sockets.origins(origin, far))
-    return " or ".join(dict.fromkeys(filter(None, found)))
 
 
 def _exchange_hellos(stream: Stream, cluster_id: str, about: Mapping[str, Any]) -> None:

@@ -170,6 +170,12 @@ def origins(host: str, target: str) -> list[str]:
     return [""]
 
 
+def sources(origin: str, host: str) -> str:
+    """The addresses from which `dial` connects to `host`, as text for a remedy; "" if there is none."""
+    found = (each or source(far) for far in addresses(host) for each in origins(origin, far))
+    return " or ".join(dict.fromkeys(filter(None, found)))
+
+
 def listeners(port: int) -> int:
     """The number of TCP sockets that listen at `port` in this thread's network namespace (proc_net(5))."""
     rows: list[list[str]] = []
@@ -254,9 +260,22 @@ def name_of(address: str) -> str:
 def is_local(address: str) -> bool:
     """True for an address of this host. Sends nothing."""
     try:
-        return ip_address(address).is_loopback or source(address) == address
+        parsed = ip_address(address)
     except ValueError:
         return False
+    if parsed.is_loopback or source(address) == address:
+        return True
+    if parsed.version != 4 or parsed.is_multicast or parsed.is_unspecified:
+        return False
+    # Packets to the second IPv4 address of a subnet leave from the first. Binding alone proves nothing, because
+    # `ip_nonlocal_bind` allows it for any address.
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.bind((address, 0))
+            sock.connect((address, 9))
+    except OSError:
+        return False
+    return True
 
 
 def source(address: str) -> str:

@@ -173,6 +173,15 @@ def web_context(certificate: os.PathLike[str], key: os.PathLike[str], roots: Seq
     return context
 
 
+def temporary_web_context(identity: Identity) -> ssl.SSLContext:
+    """Return the TLS context for the web server of a host without a node, which asks no client for a certificate."""
+    context = _context(ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE, identity=identity)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
+Context = ssl.SSLContext
+
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 """Raised by a non-blocking read when nothing has arrived."""
 

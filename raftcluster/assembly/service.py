@@ -41,6 +41,7 @@ class Service(CoreService[Node]):
         read_group: str | int | None = None,
         change_group: str | int | None = None,
         web: str | tuple[str, int] | None = None,
+        marks: str | os.PathLike[str] | None = None,
         product: str = PRODUCT,
         notify: bool = False,
         dedicated: bool = False,
@@ -59,6 +60,8 @@ class Service(CoreService[Node]):
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.
             web: The address of the status page and the metrics; None for no web server.
+            marks: With a `roster`, the folder for the mark that this host was a member, which keeps it from founding
+                a second cluster. It should not be on the volume of `path`. With None, the mark lies beside `path`.
             product: As for `Node.open`.
             notify: Report to systemd when all parts listen.
             dedicated: The process runs nothing else, so set malloc, the garbage collector and the limit of open files.
@@ -101,6 +104,7 @@ class Service(CoreService[Node]):
             read_group=read_group,
             change_group=change_group,
             web=web,
+            marks=marks,
             product=product,
             roster=roster,
             join=join_as_this_program,

@@ -27,6 +27,7 @@ from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
 from raftcluster.internal.volumes import SYSTEM_NAMES
+from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership import cleanup
 from raftcluster.membership.api import administer, facts_of, read
 from raftcluster.membership.destruction_recorder import DestructionRecorder
@@ -130,11 +131,13 @@ class ClusterDestruction:
         before = directory.read_before()
         table = table_name(node["node_id"])
         system = self._outlet.system()
+        mark = Mark.of_node(directory.path, node).file
         return [
             f"record the event cluster-destroyed in {directory.events}" + (f" and {system}" if system else ""),
             f"keep the tombstone and the events in {kept}",
             "stop the node",
             f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete",
+            *([f"remove {mark}"] if os.path.lexists(mark) else []),
             *(
                 f"remove {each} ({_size(each)})"
                 for each in sorted(directory.path.iterdir())
@@ -194,7 +197,7 @@ def start_teardown(work: Callable[[], None]) -> None:
 
 
 def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
-    """Remove what is left of the node in a marked directory: its firewall table, its data and the directory itself.
+    """Remove what is left of the node in a marked directory: its firewall table, its mark, its data and the directory.
 
     Calling again is safe.
 
@@ -221,6 +224,7 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
             except Refusal as error:
                 trouble = error
                 recorder.note("firewall-failed", table=table_name(node["node_id"]), reason=str(error))
+        Mark.of_node(root, node).remove()
         cleanup.wipe(
             root,
             lambda step: recorder.note("teardown-step", event_id=marked.event_id, step=step),

@@ -9,8 +9,8 @@ import resource
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from types import TracebackType
@@ -20,12 +20,14 @@ from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal import malloc
 from raftcluster.internal.arguments import to_address
-from raftcluster.lifecycle.forming.empty_host import EmptyHost, is_empty
+from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
+from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.node.node import CoreNode
 from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import CallServer, ControlServer, GroupServer, WorkerServer
 from raftcluster.server.supervisor import Supervisor
+from raftcluster.server.waiting import WaitingServer
 from raftcluster.status import NodeStatus, OptionalStatus
 
 if TYPE_CHECKING:
@@ -59,6 +61,7 @@ class CoreService(ABC, Generic[NodeT]):
         read_group: str | int | None,
         change_group: str | int | None,
         web: str | tuple[str, int] | None,
+        marks: str | os.PathLike[str] | None,
         product: str,
         roster: Roster | None,
         join: Callable[..., object],
@@ -73,6 +76,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._workers_group = workers_group
         self._groups: dict[Right, str | int | None] = {"read": read_group, "change": change_group}
         self._web_address = None if web is None else to_address(web, "web")
+        self._mark = Mark(path, marks)
         self._product = product
         self._roster = roster
         self._join = join
@@ -84,6 +88,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
+        self._waiting = Waiting("asking the listed hosts")
 
     @abstractmethod
     def _open_node(self) -> NodeT:
@@ -93,6 +98,8 @@ class CoreService(ABC, Generic[NodeT]):
         self._pid = os.getpid()
         if not self.form():
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
+        if self._roster is not None:
+            self._mark.write()
         with ExitStack() as starting:
             if self._is_dedicated:
                 _raise_file_limit()
@@ -124,7 +131,8 @@ class CoreService(ABC, Generic[NodeT]):
         """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
 
         Entering a `with` block waits in the same way. Meanwhile the service tells systemd that it has started, so that
-        the units which are ordered after it, such as the mail server, do not wait.
+        the units which are ordered after it, such as the mail server, do not wait. The control socket and the web
+        server say what the host waits for.
 
         Returns:
             True when the directory has a node, and False after `stop`.
@@ -132,14 +140,20 @@ class CoreService(ABC, Generic[NodeT]):
         if self._roster is None or not is_empty(self._path):
             return True
 
-        def report(text: str) -> None:
+        def report(waiting: Waiting) -> None:
+            self._waiting = waiting
             if self._supervisor is not None:
-                self._supervisor.notify(f"READY=1\nSTATUS={' '.join(text.split())}")
+                self._supervisor.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
 
-        host = EmptyHost(self._path, self._roster, self._product, self._join, lambda: not self._stop.empty(), report)
-        report("asking the listed hosts")
-        is_formed = host.form()
-        report("")
+        def is_stopped() -> bool:
+            return not self._stop.empty()
+
+        host = EmptyHost(self._path, self._roster, self._mark, self._product, self._join, is_stopped, report)
+        with ExitStack() as answering:
+            self._answer_while_waiting(answering)
+            report(self._waiting)
+            is_formed = host.form()
+        report(Waiting(""))
         return is_formed
 
     def stop(self) -> None:
@@ -165,6 +179,19 @@ class CoreService(ABC, Generic[NodeT]):
                 return False
         return True
 
+    def _answer_while_waiting(self, answering: ExitStack) -> None:
+        """Start the servers that say what this host waits for; `answering` will close them."""
+        sockets = {group_socket(self._path, right): group for right, group in self._groups.items() if group is not None}
+        for path, group in {self._path / CONTROL: None, **sockets}.items():
+            server = WaitingServer(path, lambda: self._waiting, group)
+            answering.callback(server.close)
+            server.start()
+        if self._web_address is not None:
+            with _needing_web_extra():
+                from raftcluster.server.web.waiting import answering_probes
+
+            answering.enter_context(answering_probes(self._web_address, lambda: self._waiting))
+
     def _start_servers(self, starting: ExitStack) -> None:
         """Start the servers of the core; `starting` will close them. The control socket comes first, for `status`."""
 
@@ -186,11 +213,8 @@ class CoreService(ABC, Generic[NodeT]):
             start(self._worker_server)
 
     def _make_web_server(self, address: tuple[str, int]) -> WebServer:
-        try:
+        with _needing_web_extra():
             from raftcluster.server.web.server import WebServer
-        except ModuleNotFoundError as error:
-            remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
-            raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
 
         def status() -> NodeStatus:
             return {**self.node.status(), **self._status(), "starting": not self._is_started}
@@ -213,6 +237,16 @@ class CoreService(ABC, Generic[NodeT]):
         if self._web is not None:
             added["web"] = self._web.facts()
         return added
+
+
+@contextmanager
+def _needing_web_extra() -> Iterator[None]:
+    """Raise `Refusal` with the remedy if an import in the block fails."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
+        raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
 
 
 def _raise_file_limit() -> None:

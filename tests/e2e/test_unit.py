@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
+from raftcluster.hosts.installation.paths import DIRECTORY, MARKS, OPTIONS
 from tests.e2e.installed import unit_property
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PREFIX, USER, bare
@@ -71,6 +71,13 @@ def test_the_node_is_confined_and_has_its_firewall(machine: Machine) -> None:
     assert {"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000001000"} <= set(status)
     machine.said("nft", "flush", "ruleset")
     eventually(lambda: "raftcluster_" in machine.said("nft", "list", "tables"))
+
+
+def test_the_unit_needs_the_volume_and_has_a_folder_for_the_mark(machine: Machine) -> None:
+    assert DIRECTORY in unit_property(machine, "RequiresMountsFor").split()
+    assert f"RAFTCLUSTER_MARKS={MARKS}" in unit_property(machine, "Environment").split()
+    inside = ["nsenter", "--mount", "--target", unit_property(machine, "MainPID")]
+    machine.said(*inside, "runuser", "-u", "raftcluster", "--", "test", "-w", MARKS)
 
 
 def test_groups_reach_the_sockets(machine: Machine) -> None:

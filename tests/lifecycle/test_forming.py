@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import http.client
+import json
 import logging
 import shutil
 import socket
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -45,11 +48,11 @@ class Hosts:
         file.chmod(0o600)
         return Roster.read(**{"name": "mail", "peers": self.peers, "node": f"mx{number}", **changed}, secret_file=file)
 
-    def start(self, *numbers: int, notify: bool = False, **changed: Any) -> None:
+    def start(self, *numbers: int, notify: bool = False, web: str | None = None, **changed: Any) -> None:
         for number in numbers:
             roster = self.roster(number, **changed)
             service = Service(
-                self.folder / f"mx{number}", policy=None, nameservers="none", roster=roster, notify=notify
+                self.folder / f"mx{number}", policy=None, nameservers="none", roster=roster, notify=notify, web=web
             )
             self.services[number], self._threads[number] = service, threading.Thread(target=_serve, args=(service,))
             self._threads[number].start()
@@ -270,10 +273,170 @@ def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
     hosts.formed()
     hosts.services[1].node.destroy("mail")
     eventually(lambda: not (hosts.folder / "mx1").exists())
+    assert not (hosts.folder / "mx1.member").exists()
     hosts.stop(1)
     hosts.start(1)
     hosts.logged("waiting for mx1: cluster mail was destroyed (choose another name, or move")
     assert not hosts.has_node(1)
+
+
+def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(hosts: Hosts) -> None:
+    del hosts.peers[2]
+    hosts.start(1, 2)
+    cluster = hosts.formed()
+    hosts.empty(1)
+    hosts.empty(2)
+    hosts.start(1, 2)
+    hosts.logged(f"for mx1: it was a member of cluster mail, and {hosts.folder / 'mx1'} is empty")
+    (hosts.folder / "mx1.member").unlink()
+    eventually(lambda: "is waiting for mx2: it was a member" in run(hosts.folder / "mx1", "status").stderr)
+    assert not hosts.has_node(1)
+    (hosts.folder / "mx2.member").unlink()
+    assert hosts.formed() != cluster
+
+
+def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts) -> None:
+    marks = hosts.folder / "marks"
+    roster = hosts.roster(1, peers=hosts.peers[:1])
+    with Service(hosts.folder / "a" / "data", policy=None, nameservers="none", roster=roster, marks=marks):
+        (first,) = marks.iterdir()
+    with Service(hosts.folder / "b" / "data", policy=None, nameservers="none", roster=roster, marks=marks) as service:
+        assert len([*marks.iterdir()]) == 2
+        service.node.destroy("mail")
+        eventually(lambda: not (hosts.folder / "b" / "data").exists())
+    assert [*marks.iterdir()] == [first]
+
+
+def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts) -> None:
+    (port,) = free_ports(1)
+
+    def get(path: str) -> tuple[int, str]:
+        context = ssl.create_default_context()
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        with closing(http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=30)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    del hosts.peers[2]
+    hosts.start(1, web=f"127.0.0.1:{port}")
+    eventually(lambda: "is waiting for mx2: cannot reach" in run(hosts.folder / "mx1", "status").stderr)
+    assert run(hosts.folder / "mx1", "status").returncode == 7
+    health = run(hosts.folder / "mx1", "health")
+    assert health.returncode == 2
+    assert "CRITICAL - this host has no node yet, and is waiting for mx2" in health.stdout
+    assert get("/live") == (200, "live: waiting for other hosts\n")
+    assert get("/ready") == (503, "not ready: waiting for other hosts\n")
+    hosts.start(2)
+    hosts.formed()
+    eventually(lambda: hosts.services[1]._is_started)
+    assert get("/live") == (200, "live\n")
+
+
+def test_a_restored_host_keeps_its_name_and_an_unlisted_member_is_an_alarm(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address = hosts.peers[0].removeprefix("mx1=")
+    backup = hosts.folder / "backup"
+    raftcluster.init(hosts.folder / "former", cluster="mail", node="mx1.example.org", listen=address)
+    with raftcluster.Node.open(hosts.folder / "former", nameservers="none", ready_seconds=30) as node:
+        node.backup(backup)
+    monkeypatch.setattr("platform.node", lambda: "MX1")
+    restored = run(hosts.folder / "mx1", "restore", str(backup), "--listen", address, "--json")
+    assert json.loads(restored.stdout)["node"] == "mx1.example.org"
+
+    monkeypatch.setattr("platform.node", lambda: "spare")
+    with monkeypatch.context() as without_dns:
+        without_dns.setattr("raftcluster.transport.sockets.addresses", lambda host: [])
+        elsewhere = run(hosts.folder / "spare", "restore", str(backup), "--listen", address)
+    assert "spare, is none of the backup's members (mx1.example.org)" in elsewhere.stderr
+
+    roster = hosts.roster(1, peers=hosts.peers[:1])
+    with raftcluster.Node.open(hosts.folder / "mx1", nameservers="none", roster=roster) as node:
+        assert "lacks the member mx1.example.org" in eventually(lambda: node.status()["alarms"].get("peers"))
+
+
+def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    names = {"mx1.test": "127.0.0.1", "mx2.test": "192.0.2.2"}
+    look_up = socket.getaddrinfo
+
+    def resolve(host: str, *arguments: Any, **options: Any) -> Any:
+        if names.get(host, "127.0.0.1") != "127.0.0.1":
+            raise socket.gaierror("this name is not of this host")
+        return look_up(names.get(host, host), *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    monkeypatch.setattr("platform.node", lambda: "mx2")
+    (port,) = free_ports(1)
+    hosts.start(2, peers=f"mx1.test:{port},mx2.test:{port}", node=None, listen=f"127.0.0.1:{port}")
+    hosts.logged("its host name says mx2.test, but it has the address of mx1.test")
+    names.update({"mx1.test": "192.0.2.1", "mx2.test": "127.0.0.1"})
+    hosts.logged("waiting for mx1.test: cannot reach")
+    roster = hosts.roster(1, peers=f"mx1.test:{port},mx2.test:{port}")
+    answer = protocol.ask(roster, ("127.0.0.1", port), "", protocol.Question("mail", roster.listing, "mx1.test"))
+    assert answer == protocol.FormingAnswer(protocol.EMPTY, "mx2.test")
+
+
+def test_a_host_that_cannot_join_while_a_voter_is_down_is_an_alarm_and_begins_no_generation(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts.start(1, 2, 3)
+    hosts.formed()
+    hosts.stop(1, 2, 3)
+    hosts.peers.append(f"mx4=127.0.0.1:{free_ports(1)[0]}")
+    hosts.start(1, 2)
+    eventually(lambda: all(each._is_started for each in hosts.services.values()))
+    member = hosts.services[1].node
+    monkeypatch.setattr(inviter, "FORMING_ALARM_SECONDS", 0.5)
+    hosts.start(4)
+    eventually(lambda: "mx4 cannot join: no host is added" in member.status()["alarms"].get("forming", ""))
+    assert "has no link to mx3 (start it, or remove it" in member.status()["alarms"]["forming"]
+    assert "mx4 joins cluster" not in hosts.log.text
+    member.members.remove("mx3")
+    eventually(lambda: hosts.has_node(4), 60)
+    eventually(lambda: "mx4 cannot join" not in member.status()["alarms"].get("forming", ""))
+
+
+def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """See https://github.com/etcd-io/etcd/issues/7798, where the emptied host exits."""
+    known = {"mx3.test"}
+    look_up = socket.getaddrinfo
+
+    def resolve(host: str, *arguments: Any, **options: Any) -> Any:
+        if host == "mx3.test" and host not in known:
+            raise socket.gaierror("this name has no record")
+        return look_up("127.0.0.1" if host in known else host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    monkeypatch.setattr(inviter, "REPLACE_SECONDS", 0)
+    listen = hosts.peers[2].removeprefix("mx3=")
+    hosts.peers[2] = hosts.peers[2].replace("127.0.0.1", "mx3.test")
+    hosts.start(1, 2)
+    hosts.start(3, listen=listen)
+    cluster = hosts.formed()
+    known.clear()
+    hosts.empty(2)
+    hosts.start(2)
+    hosts.logged("mx2 cannot look up mx3.test")
+    known.add("mx3.test")
+    assert hosts.formed() == cluster
+
+
+def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: Any) -> None:
+        raise Rejected("the clocks differ")
+
+    monkeypatch.setattr("raftcluster.membership.joining.admission.Admission._check_clock", fail)
+    monkeypatch.setattr(inviter, "FORMING_ALARM_SECONDS", 0)
+    del hosts.peers[2]
+    hosts.start(1, 2)
+    for seconds in (0.2, 0.4, 0.8):
+        hosts.logged(f"joining has failed, and is tried again after {seconds} s: the clocks differ")
+    member = hosts.services[1].node
+    eventually(lambda: "mx2 cannot join: its attempts fail" in member.status()["alarms"].get("forming", ""))
 
 
 @pytest.mark.parametrize(

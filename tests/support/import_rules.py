@@ -128,7 +128,7 @@ OWNERS = {
     " raftcluster.mail.greylist.dns.nameservers",
     "spftrace": "raftcluster.mail.greylist.dns.spf raftcluster.mail.greylist.dns.spf_compiler",
     "ssl": "raftcluster.transport.tls",
-    "tornado": "raftcluster.server.web.routes raftcluster.server.web.server",
+    "tornado": "raftcluster.server.web.routes raftcluster.server.web.server raftcluster.server.web.waiting",
 }
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
 BY_NAME = ("raftcluster.internal.former_names", "raftcluster.cli.app_module", "raftcluster.testing.recipes")

@@ -25,6 +25,8 @@ PREFIX: Final = "/opt/raftcluster"
 DIRECTORY: Final = "/var/lib/raftcluster"
 FILES: Final = "/var/lib/raftcluster-files"
 """The folder of `serve --files`. It has one name on all hosts, so that they can have one main.cf."""
+MARKS: Final = "/var/lib/raftcluster-marks"
+"""The folder of `serve --marks`. It does not follow the data directory, so that it is not on the same volume."""
 USER: Final = "raftcluster"
 UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
@@ -69,6 +71,7 @@ class HostPaths:
             "command": COMMAND,
             "log": LOG,
             "files": FILES,
+            "marks": MARKS,
             "keep_files": KEEP_FILES,
             "system_names": " | ".join(SYSTEM_NAMES),
         }
@@ -99,6 +102,7 @@ def unit(program: str, directory: str, origin: str, end: str = "") -> str:
 Description=raftcluster: configuration and greylist of several mail hosts
 Wants=network-online.target
 After=network-online.target nftables.service
+RequiresMountsFor={directory}
 # On Debian 12 and Ubuntu postfix.service only groups the instances.
 Before=postfix.service postfix@-.service
 
@@ -128,10 +132,12 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallErrorNumber=EPERM
 RuntimeDirectory=raftcluster
+StateDirectory={MARKS.removeprefix("/var/lib/")}
 UMask=0077
 LimitCORE=0
 LimitNOFILE=65536
 Environment=RAFTCLUSTER_FILES={FILES}
+Environment=RAFTCLUSTER_MARKS={MARKS}
 EnvironmentFile=-{OPTIONS}
 # A node, one of a destroyed cluster whose end was cut off, or a host that forms a cluster with its peers.
 ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTROYED ] || \
@@ -162,10 +168,12 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin
 RAFTCLUSTER_OPTIONS=
 set -a
 RAFTCLUSTER_FILES={files}
+RAFTCLUSTER_MARKS={marks}
 [ ! -f {options} ] || . {options}
 set +a
 umask 077
 chown -R {user}:{user} {directory}
+install -d -o {user} -g {user} {marks}
 # shellcheck disable=SC2086
 setpriv --reuid={user} --regid={user} --init-groups --inh-caps=-all,+net_admin --ambient-caps=-all,+net_admin \\
     --bounding-set=-all,+net_admin --no-new-privs --pdeathsig TERM {program} -C {directory} serve $RAFTCLUSTER_OPTIONS &
@@ -228,6 +236,7 @@ if made unit; then
     rm -f {unit}
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 fi
+rm -rf {marks}
 if made unit || made user; then
 {keep_files}
 fi

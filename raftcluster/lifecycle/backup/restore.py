@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import shutil
 import time
 import uuid
@@ -34,6 +35,7 @@ from raftcluster.lifecycle.backup.file import BackupReader, Summary, verify
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
 from raftcluster.lifecycle.bootstrap import firewall_record, own_addresses
 from raftcluster.lifecycle.machine_set import MachineSet
+from raftcluster.lifecycle.own_name import name_among
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
 from raftcluster.membership.audit_trail import attributed
@@ -76,7 +78,7 @@ def restore(
     path: str | os.PathLike[str],
     file: str | os.PathLike[str],
     *,
-    node: str,
+    node: str | None = None,
     listen: Address | str,
     advertise: Address | str | None = None,
     cluster: str | None = None,
@@ -99,7 +101,9 @@ def restore(
     Args:
         path: The data directory of the new node. It must be empty or missing, unless an interrupted call has begun it.
         file: The backup file.
-        node, listen, advertise, firewall, reason, author, progress: They have the same meaning as for `init`.
+        node: The name of the new node. The default is this host's name among the members in the backup, found by the
+            host name or by its addresses. If no member fits, it is the host name.
+        listen, advertise, firewall, reason, author, progress: They have the same meaning as for `init`.
         cluster: The name of the new cluster. The default is that of the former cluster.
         product: The program that will run the node. Its name must be the one in the backup.
         machines, extensions: What the program will pass to `Node.open`. They must fit the tables in the backup.
@@ -118,12 +122,12 @@ def restore(
         StorageFull: The disk has no room for the tables.
         Refusal: The file cannot be read, or the firewall cannot be used, as for `init`.
     """
-    node = plain_name(node)
+    summary = verify(file)
+    node = _own_name(summary, progress) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     before = firewall_record(listen, firewall, progress)
     check_name(node)
     check_address(*advertise)
-    summary = verify(file)
     mail = all(machine.name in summary.schema for extension in load_mail() for machine in extension.machines)
     chosen = choose_extensions(load_mail, mail, extensions)
     everything = MachineSet(machines, chosen)
@@ -175,6 +179,19 @@ def restore(
             )
         directory.remove(RESTORE)
     return Restored(name, cluster_id, node, node_id, generation, index, summary, mail)
+
+
+def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
+    """Return the name that this host had in the backup's cluster. Its own settings and tables are stored under it."""
+    if name := name_among(summary.members):
+        progress(f"this host is {name}, as in the backup")
+        return name
+    name = plain_name(platform.node())
+    progress(
+        f"warning: this host, {name}, is none of the backup's members ({', '.join(summary.members)}); "
+        "if it stands for one of them, empty the directory and restore again with --node NAME"
+    )
+    return name
 
 
 def _check(summary: Summary, product: str, machines: MachineSet, features: Sequence[str] | None) -> None:

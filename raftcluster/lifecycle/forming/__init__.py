@@ -8,5 +8,7 @@ the proofs. The manual is docs/forming.md.
    that it is a member.
 2. A host does not answer while it founds or joins. So a host that has a node, or is about to have one, is never counted
    as empty.
-3. Nothing is stored but what `init` and `join` store. After a crash the same questions find what is left to do.
+3. A host that was a member has a `mark` outside its data directory. It does not count as empty, and so it can only
+   join. While the volume that had its data is not mounted, it does not join either.
+4. Nothing else is stored but what `init` and `join` store. After a crash the same questions find what is left to do.
 """

@@ -13,9 +13,18 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import (
+    AddressInUse,
+    MissingPrivilege,
+    RaftclusterError,
+    Refusal,
+    Rejected,
+    StorageRefusal,
+    Unavailable,
+)
+from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import limits
@@ -23,8 +32,10 @@ from raftcluster.internal.two_hosts import two_hosts_note
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
+from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.cleanup import MARKER
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
@@ -35,13 +46,15 @@ from raftcluster.transport.certificates import make_request, new_key
 from raftcluster.transport.handshake import JOIN, NO_CLUSTER
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.mint import mint
-from raftcluster.transport.ports import Identity
+from raftcluster.transport.ports import Address, Identity
 from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
 """An empty host waits this long before it asks a peer that has refused it, because a member logs each refusal."""
 OBSERVERS_ANSWER_SECONDS: Final = 2.0
 """A host that could found the cluster gives the observers this long to say that they are members of one."""
+FORMING_BACKOFF_SECONDS: Final = 60.0
+"""The pause after a failed join doubles with each failure, up to this long."""
 FORMING_LOG_SECONDS: Final = 60.0
 """An unchanged reason to wait is logged again after this time."""
 
@@ -49,6 +62,8 @@ FORMING_LOG_SECONDS: Final = 60.0
 log = logging.getLogger("raftcluster.forming")
 
 REASON: Final = "formed from the list of peers"
+_FOR_HOSTS: Final = "waiting for other hosts"
+_FOR_NAME: Final = "waiting until its name and its address agree"
 _TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
 """Files of a node, also of a damaged one, or of an operation that must be completed."""
 
@@ -56,6 +71,15 @@ _TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
 def is_empty(path: Path) -> bool:
     """Return True if the directory has no more than an interrupted `init` or `join` leaves."""
     return not any(os.path.lexists(path / name) for name in _TRACES)
+
+
+class Waiting(NamedTuple):
+    """What a host without a node waits for."""
+
+    text: str
+    """The whole reason, with names and remedies."""
+    public: str = _FOR_HOSTS
+    """The kind of reason, without names, for those who have not signed in."""
 
 
 class EmptyHost:
@@ -68,16 +92,18 @@ class EmptyHost:
         self,
         path: Path,
         roster: Roster,
+        mark: Mark,
         product: str,
         join: Callable[..., object],
         is_stopped: Callable[[], bool],
-        on_waiting: Callable[[str], None],
+        on_waiting: Callable[[Waiting], None],
     ) -> None:
         """Find this host in the roster, and prepare its directory.
 
         Args:
             path: The data directory, which has no node yet.
             roster: The settings that all hosts share.
+            mark: The mark of the directory, which exists if this host was a member.
             product: The embedding program, as for `Node.open`.
             join: `raftcluster.join` with the program's own arguments.
             is_stopped: Returns True when `form` is to give up.
@@ -88,18 +114,25 @@ class EmptyHost:
         """
         self._path = path
         self._roster = roster
+        self._mark = mark
         self._product = product
         self._join_cluster = join
         self._is_stopped = is_stopped
         self._on_waiting = on_waiting
-        self._name, self._listen = roster.own_entry()
         listing = roster.listing if roster.mail else roster.listing + protocol.WITHOUT_MAIL
-        self._question = Question(roster.name, listing, self._name)
-        self._nft = Nft() if bootstrap.firewall_record(self._listen, roster.firewall, log.warning) else None
+        self._question = Question(roster.name, listing, "")
+        self._nft: Nft | None = None
         self._table: NodeTable | None = None
         self._pause = limits.FORMING_SECONDS
         self._logged = "", 0.0
-        sockets.listen(self._listen).close()  # The firewall of a port that another process has must not change.
+        self._hindrance: Waiting | None = Waiting("it is starting")
+        """This is why the host can neither found nor join, whatever the others answer."""
+        self._backoff = 0.0
+        self._join_at = 0.0
+        self._failure = ""
+        """This is why the last join has failed. The next one is not tried before `_join_at`."""
+        self._firewall_remedies: list[str] = []
+        self._take_entry(*roster.own_entry())
         DataDirectory.begin(path, is_empty).close()
         # TLS needs a certificate. This one needs no trust: the proofs name it.
         key = new_key()
@@ -125,16 +158,48 @@ class EmptyHost:
         finally:
             self._remove_table()
 
+    def _take_entry(self, name: str, listen: Address) -> None:
+        """Act as the listed host `name` from now on. The host must not be answering."""
+        self._remove_table()
+        self._name = name
+        self._listen = listen
+        self._question = self._question._replace(name=name)
+        self._firewall_remedies.clear()
+
+        def on_remedy(text: str) -> None:
+            log.warning("%s", text)
+            self._firewall_remedies.append(text)
+
+        self._nft = Nft() if bootstrap.firewall_record(listen, self._roster.firewall, on_remedy) else None
+        sockets.listen(listen).close()  # The firewall of a port that another process has must not change.
+
     def _wait_for_step(self) -> Callable[[], None] | None:
-        """Ask until this host can found or join."""
+        """Ask until there is something to do that needs the port, and return it. Return None when stopped."""
         first = next(iter(self._roster.hosts))
         while not self._is_stopped():
-            self._update_table()
-            reasons = {self._name: destroyed} if (destroyed := self._tombstone()) else {}
+            if not is_empty(self._path):  # Its volume was mounted, or a backup was restored.
+                return lambda: None
             self._pause = limits.FORMING_SECONDS
+            try:
+                entry = self._roster.own_entry()
+            except Refusal as error:
+                self._hindrance = Waiting(str(error), _FOR_NAME)
+            else:
+                if entry != (self._name, self._listen):
+                    self._hindrance = Waiting("its entry in the list has just changed")
+                    return partial(self._take_entry, *entry)
+                self._hindrance = self._find_hindrance()
+            self._update_table()
+            if self._hindrance is not None:
+                self._wait({"this host": self._hindrance.text}, self._hindrance.public)
+                continue
+            reasons: dict[str, str] = {}
+            has_member = False
             for name, answer in self._survey():
                 if answer.state == MEMBER:
-                    answer = self._ask(name, self._request())
+                    has_member = True
+                    is_due = time.monotonic() >= self._join_at
+                    answer = self._ask(name, self._request()) if is_due else FormingAnswer(WAIT, self._failure)
                 if answer.state == INVITED:
                     return partial(self._join, name, answer)
                 if answer.state != EMPTY:
@@ -143,10 +208,29 @@ class EmptyHost:
                     reasons[name] = f"the host at its address takes itself for {answer.text}; see --node"
             if self._is_stopped():  # The survey may be incomplete.
                 break
-            if not reasons and first == self._name:
+            if has_member:
+                self._wait(reasons, "waiting to be admitted")
+            elif own := self._reason_not_to_found():
+                self._wait({**reasons, self._name: own}, "waiting for a member of its former cluster")
+            elif not reasons and first == self._name:
                 return self._found
-            self._wait(reasons or {first: "it is first in the list, and founds the cluster"})
+            else:
+                self._wait(reasons or {first: "it is first in the list, and founds the cluster"})
         return None
+
+    def _find_hindrance(self) -> Waiting | None:
+        if reason := self._mark.reason_not_to_join():
+            return Waiting(reason, "waiting for its volume")
+        named = [] if self._roster.node else named_like_this_host(self._roster.hosts)
+        if len(named) != 1 or named[0] == self._name:
+            return None
+        if all(is_address(self._roster.hosts[each][0]) for each in (self._name, *named)):
+            return None  # No look-up is involved that could be stale.
+        remedy = "wait until DNS is up to date, or name its entry with --node"
+        return Waiting(f"its host name says {named[0]}, but it has the address of {self._name} ({remedy})", _FOR_NAME)
+
+    def _reason_not_to_found(self) -> str:
+        return self._tombstone() or self._mark.reason_not_to_found(self._roster.name)
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
         """Yield the answers of all other voters, and before a founding those of the observers that are members."""
@@ -180,7 +264,13 @@ class EmptyHost:
         try:
             return protocol.ask(self._roster, self._roster.hosts[name], self._listen[0], question)
         except Unavailable as error:
-            return FormingAnswer(WAIT, f"{error.message} (does it run, with this host on its list?)")
+            remedy = "does it run, with this host on its list?"
+            if isinstance(error.__cause__, TimeoutError):
+                address, port = self._roster.hosts[name]
+                origin = self._listen[0]
+                sources = sockets.sources(origin, address) or "this host"
+                remedy += f" Every firewall on the way must admit {sources} to TCP port {port}"
+            return FormingAnswer(WAIT, f"{error.message} ({remedy})")
         except RaftclusterError as error:
             if error.code == OTHER_SECRET:  # A member records each refusal.
                 self._pause = FORMING_RETRY_SECONDS
@@ -192,13 +282,14 @@ class EmptyHost:
         node_id = str(attempt.get("node_id", ""))
         return self._question._replace(wants_token=True, token_id=token_id, node_id=node_id)
 
-    def _wait(self, reasons: dict[str, str]) -> None:
+    def _wait(self, reasons: dict[str, str], public: str = _FOR_HOSTS) -> None:
         text = "; ".join(f"for {name}: {reason}" for name, reason in sorted(reasons.items()))
+        text += "".join(f"; at its start this host found: {each}" for each in self._firewall_remedies)
         now = time.monotonic()
         if text != self._logged[0] or now - self._logged[1] >= FORMING_LOG_SECONDS:
             self._logged = text, now
             log.warning("waiting %s", text)
-            self._on_waiting(f"waiting {text}")
+            self._on_waiting(Waiting(f"waiting {text}", public))
         while time.monotonic() < now + self._pause and not self._is_stopped():
             time.sleep(self._pause / 20)
 
@@ -233,7 +324,7 @@ class EmptyHost:
             if self._is_stopped():
                 raise Unavailable("this host is stopping")
             log.info("%s", text)
-            self._on_waiting(f"joining through {name}: {text}")
+            self._on_waiting(Waiting(f"joining through {name}: {text}", "joining"))
 
         log.info("%s joins cluster %s through %s", self._name, self._roster.name, name)
         token = protocol.token(self._roster, self._name, invited.text, invited.root_hash)
@@ -243,8 +334,11 @@ class EmptyHost:
         except (StorageRefusal, MissingPrivilege, AddressInUse):
             raise
         except RaftclusterError as error:
-            self._pause = limits.FORMING_SECONDS if isinstance(error, Unavailable) else FORMING_RETRY_SECONDS
-            self._wait({name: f"joining has failed: {error}"})
+            least = limits.FORMING_SECONDS if isinstance(error, Unavailable) else FORMING_RETRY_SECONDS
+            self._backoff = min(max(least, 2 * self._backoff), FORMING_BACKOFF_SECONDS)
+            self._join_at = time.monotonic() + self._backoff
+            self._failure = f"joining has failed, and is tried again after {self._backoff:g} s: {error}"
+            self._wait({name: self._failure}, "waiting to be admitted")
 
     # ---- answering
 
@@ -277,7 +371,9 @@ class EmptyHost:
             return FormingAnswer(WAIT, f"the cluster is to be {kinds} (give --no-mail to every host, or to none)")
         if not is_empty(self._path):
             return FormingAnswer(WAIT, "it has just got a node")
-        return FormingAnswer(WAIT, destroyed) if (destroyed := self._tombstone()) else FormingAnswer(EMPTY, self._name)
+        hindrance = self._hindrance
+        reason = self._reason_not_to_found() if hindrance is None else hindrance.text
+        return FormingAnswer(WAIT, reason) if reason else FormingAnswer(EMPTY, self._name)
 
     def _tombstone(self) -> str:
         """Return the reason not to found a cluster of this name again, or "" if there is none.

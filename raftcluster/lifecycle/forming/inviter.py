@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
@@ -35,12 +35,22 @@ FORMING_ALARM_SECONDS: Final = 30.0
 once all hosts run."""
 REPLACE_SECONDS: Final = 60.0
 """A member must be without a link for this long before an empty host of the same name replaces it."""
+ASKING_SECONDS: Final = 180.0
+"""A host that has not asked to join for this long has given up. A failed join and its pause take less."""
 
 
 WAY_OUT: Final = (
     "if one has lost its data for good: run raftcluster recover on one of the others, and empty the rest; "
     "if recover finds no state on any host, empty all"
 )
+
+
+class _Applicant(NamedTuple):
+    """A listed host that asks to join, and is no member yet. The times are monotonic."""
+
+    first_asked: float
+    last_asked: float
+    obstacle: str
 
 
 class Inviter(Background):
@@ -57,6 +67,9 @@ class Inviter(Background):
         self._mesh = mesh
         self._cluster = cluster
         self._unlinked_since: dict[str, float] = {}
+        self._applicants: dict[str, _Applicant] = {}
+        self._unlisted: list[str] = []
+        """These are the names of the members that are not on the list."""
         self._inviting = threading.Lock()
         self._was_complete = False
         self._settled_at = time.monotonic()
@@ -72,9 +85,23 @@ class Inviter(Background):
         """Return the texts of the alarms about forming, by their codes."""
         if difference := self._difference():
             return {"peers": f"{difference}. No host is admitted meanwhile"}
-        if not self.unfinished or time.monotonic() - self._settled_at < FORMING_ALARM_SECONDS:
-            return {}
-        return {"forming": f"the cluster is not formed yet: {self.unfinished}. Start all listed hosts; {WAY_OUT}"}
+        troubles = {}
+        if unlisted := ", ".join(self._unlisted):
+            troubles["peers"] = (
+                f"the list of peers {self._roster.listing} lacks the member {unlisted}: add it on all hosts, give it "
+                "its listed name with raftcluster members rename, or remove it with raftcluster members remove"
+            )
+        kept_out = [
+            f"{name} cannot join: {each.obstacle}"
+            for name, each in sorted(self._applicants.copy().items())
+            if each.obstacle and each.last_asked - each.first_asked >= FORMING_ALARM_SECONDS
+        ]
+        if self.unfinished and time.monotonic() - self._settled_at >= FORMING_ALARM_SECONDS:
+            incomplete = f"the cluster is not formed yet: {self.unfinished}. Start all listed hosts; {WAY_OUT}"
+            troubles["forming"] = "; ".join([incomplete, *kept_out])
+        elif kept_out:
+            troubles["forming"] = "; ".join(kept_out)
+        return troubles
 
     def _difference(self) -> str:
         """The fault of this node's settings, if any. A member that was forgotten would admit a removed host again."""
@@ -94,6 +121,11 @@ class Inviter(Background):
                 view, now = read(self._host), time.monotonic()
                 unlinked = view.live().keys() - {self._host.id, *self._mesh.links()}
                 self._unlinked_since = {each: self._unlinked_since.get(each, now) for each in unlinked}
+                self._unlisted = sorted({each.name for each in view.live().values()} - self._roster.hosts.keys())
+                linked = {each.name for each in view.live().values() if each.node_id not in unlinked}
+                for name, applicant in self._applicants.copy().items():
+                    if name in linked or now - applicant.last_asked > ASKING_SECONDS:
+                        del self._applicants[name]
                 if not self._was_complete:  # Later generations and replacements leave the cluster in service.
                     self._look_at_progress(view)
             self._wake.wait(limits.FORMING_SECONDS)
@@ -166,6 +198,12 @@ class Inviter(Background):
         if view.active is None:
             raise unfounded()
         root_hash, member = certificate_hash(view.active.root), view.named(name)
+        if member is None:
+            obstacle = self._obstacle_to_joining(view)
+            has_failed = earlier is not None
+            self._note_applicant(name, obstacle or ("its attempts fail, and its log says why" if has_failed else ""))
+            if obstacle:
+                return FormingAnswer(WAIT, obstacle)
         token = protocol.token(self._roster, name, question.token_id, root_hash)
         if earlier is not None and earlier.public_key == token.public_key() and not earlier.revoked:
             is_open = member is None and earlier.used_by is None and earlier.expires > view.time
@@ -185,6 +223,20 @@ class Inviter(Background):
         invite = [verb, token.id, token.public_key(), name, int(INVITE_SECONDS), [source]]
         administer(self._host, invite, name, "it is listed, and has proven the secret")
         return FormingAnswer(INVITED, token.id, root_hash)
+
+    def _obstacle_to_joining(self, view: ClusterView) -> str:
+        """Return why the generation that admits a host would be given up, or "" if no reason is known."""
+        voters = [each for each in view.live().values() if each.role == "voter" and not each.asleep_since]
+        down = ", ".join(sorted(each.name for each in voters if each.node_id in self._unlinked_since))
+        remedy = "start it, or remove it with raftcluster members remove"
+        return (
+            down and f"no host is added while a voter is down, and {self._host.name} has no link to {down} ({remedy})"
+        )
+
+    def _note_applicant(self, name: str, obstacle: str) -> None:
+        now = time.monotonic()
+        known = self._applicants.get(name)
+        self._applicants[name] = _Applicant(known.first_asked if known else now, now, obstacle)
 
 
 def _is_certified(view: ClusterView, member: Member) -> bool:

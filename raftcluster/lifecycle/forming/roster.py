@@ -20,6 +20,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid, plain_name, read_limited, to_address, to_names, to_text
 from raftcluster.internal.limits import KIB
 from raftcluster.lifecycle.bootstrap import is_loopback
+from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.address_change import is_wildcard
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.storage.directory import open_file
@@ -149,8 +150,9 @@ class Roster:
         if self.node:
             found = [name for name in self.hosts if name == self.node]
         else:
-            found = [name for name in self.hosts if self._is_local(name)]
-            found = found or [name for name in self.hosts if here in (name, name.partition(".")[0])]
+            by_address = [name for name in self.hosts if self._is_local(name)]
+            by_name = named_like_this_host(self.hosts)
+            found = [name for name in by_address if name in by_name] or by_address or by_name
         if len(found) != 1:
             variables = "RAFTCLUSTER_PEERS or RAFTCLUSTER_OBSERVERS" if self.observers else "RAFTCLUSTER_PEERS"
             problem = f"fits {' and '.join(found)} in" if found else "is not on"
@@ -161,7 +163,24 @@ class Roster:
             )
         host, port = self.hosts[found[0]]
         is_ipv6 = {":" in each for each in self.addresses(found[0])} == {True}
-        return found[0], self.listen or (host if is_loopback(host) else "::" if is_ipv6 else "0.0.0.0", port)
+        wildcard = "::" if is_ipv6 else "0.0.0.0"
+        return found[0], self.listen or (
+            host if is_loopback(host) else self._second_address(found[0]) or wildcard,
+            port,
+        )
+
+    def _second_address(self, own: str) -> str:
+        """Return this host's listed address if its connections would leave from another one, and otherwise "".
+
+        The others admit only the listed address, and a node's connections leave from where it listens.
+        """
+        listed = self.addresses(own)
+        local = [each for each in listed if sockets.is_local(each) and not is_loopback(each)]
+        others = [each for name in self.hosts if local and name != own for each in self.addresses(name)]
+        sources = {sockets.source(each) for each in others if not is_loopback(each)} - {""}
+        if not sources or not sources.isdisjoint(listed):
+            return ""
+        return self.hosts[own][0] if len(listed) == 1 else local[0]  # A name follows a later change of the address.
 
     def _is_local(self, name: str) -> bool:
         if self.listen is None or is_wildcard(self.listen[0]):

@@ -20,7 +20,7 @@ from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
 from raftcluster.server.web.routes import RouteHandler, routes
 from raftcluster.status import NodeStatus, WebStatus
-from raftcluster.transport import sockets
+from raftcluster.transport import sockets, tls
 
 WEB_CONNECTIONS: Final = 64
 """The web server takes this many connections at once. A browser takes up to six."""
@@ -45,10 +45,7 @@ class WebServer:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
         host = self._node.facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
         with ExitStack() as starting:
-            try:
-                listener = starting.enter_context(sockets.listen(self._listen))
-            except AddressInUse as error:
-                raise AddressInUse(error.message, subject=error.subject, remedy="choose another with --web") from error
+            listener = starting.enter_context(open_listener(self._listen))
             self.url = f"https://{sockets.text((host, sockets.bound(listener)[1]))}/"
             self._certificate = WebCertificate(self._node, host)
             self._served_fingerprint = self._certificate.fingerprint
@@ -66,21 +63,12 @@ class WebServer:
 
     def close(self) -> None:
         """Stop listening and disconnect all clients."""
-        self._thread.run(self._shut())
+        self._thread.run(self._server.shut())
         self._thread.close()
 
     async def _open(self, listener: sockets.Socket) -> None:
         handler = (".*", RouteHandler, {"node": self._node, "routes": self._routes})
-        self._server = _BoundedServer(
-            Application([handler], log_function=lambda _: None),
-            ssl_options=self._certificate.context,
-            idle_connection_timeout=WEB_IDLE_SECONDS,
-            body_timeout=limits.FRAME_SECONDS,
-            max_header_size=WEB_REQUEST_BYTES,
-            max_buffer_size=4 * WEB_REQUEST_BYTES,
-        )
-        self._server.streams = []
-        self._server.add_socket(listener)
+        self._server = serve(Application([handler], log_function=lambda _: None), listener, self._certificate.context)
         self._follower = asyncio.create_task(self._follow_certificate())
 
     async def _follow_certificate(self) -> None:
@@ -90,18 +78,42 @@ class WebServer:
             self._server.ssl_options = self._certificate.context
             self._served_fingerprint = self._certificate.fingerprint
 
-    async def _shut(self) -> None:
-        self._server.stop()
-        await self._server.close_all_connections()
+
+def open_listener(address: tuple[str, int]) -> sockets.Socket:
+    """Listen at the address of `--web`. Raises `AddressInUse` or `MissingPrivilege`."""
+    try:
+        return sockets.listen(address)
+    except AddressInUse as error:
+        raise AddressInUse(error.message, subject=error.subject, remedy="choose another with --web") from error
 
 
-class _BoundedServer(HTTPServer):
+def serve(application: Application, listener: sockets.Socket, context: tls.Context) -> BoundedServer:
+    """Serve the application by HTTPS on the running event loop, within the limits above."""
+    server = BoundedServer(
+        application,
+        ssl_options=context,
+        idle_connection_timeout=WEB_IDLE_SECONDS,
+        body_timeout=limits.FRAME_SECONDS,
+        max_header_size=WEB_REQUEST_BYTES,
+        max_buffer_size=4 * WEB_REQUEST_BYTES,
+    )
+    server.streams = []
+    server.add_socket(listener)
+    return server
+
+
+class BoundedServer(HTTPServer):
     """A server that closes its oldest connection when it has too many.
 
     Idle clients must neither use up the node's descriptors nor lock out others.
     """
 
     streams: list[IOStream]
+
+    async def shut(self) -> None:
+        """Stop listening and disconnect all clients."""
+        self.stop()
+        await self.close_all_connections()
 
     def handle_stream(self, stream: IOStream, address: tuple[Any, ...]) -> None:
         assert stream.socket is not None, "it was just accepted"

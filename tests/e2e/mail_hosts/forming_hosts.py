@@ -33,9 +33,14 @@ class FormingHosts:
     def command(self, number: int) -> list[str]:
         return ["env", *self._variables, COMMAND, "-C", str(self.folder / f"mx{number}"), "serve"]
 
-    def start(self, number: int) -> None:
+    def start(self, number: int, volume: Path | None = None) -> None:
+        """Start the host's `serve`. A `volume` is mounted on its data directory, for this process alone."""
         log = self.folder / f"mx{number}.log"
-        self.children[number] = self.hosts.start(number, f"mx{number}", self.command(number), log)
+        command = self.command(number)
+        if volume is not None:
+            script = 'mount --bind "$1" "$2" && shift 2 && exec "$@"'
+            command = ["unshare", "--mount", "sh", "-c", script, "sh", str(volume), command[-2], *command]
+        self.children[number] = self.hosts.start(number, f"mx{number}", command, log)
 
     def kill(self, number: int) -> None:
         self.children.pop(number).kill()

@@ -1,0 +1,116 @@
+"""The mark: a file outside a data directory, which says that the directory has had a member of a cluster.
+
+An empty directory alone does not show whether its host is new, was emptied, or has started without its volume.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
+
+log = logging.getLogger("raftcluster.forming")
+
+_FOLDER: Final = "marks"
+"""This field of node.json names the folder of the mark, so that a destruction finds it."""
+
+
+class Mark:
+    """The mark of the data directory `path`. It lies in `folder`, or beside the directory if that is None."""
+
+    def __init__(self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None) -> None:
+        self._directory = Path(os.path.abspath(path))
+        self._folder = None if folder is None else os.path.abspath(folder)
+        if self._folder is None:
+            self.file = Path(f"{self._directory}.member")
+        else:
+            digest = hashlib.sha256(os.fsencode(self._directory)).hexdigest()[:12]
+            self.file = Path(self._folder, f"{self._directory.name}-{digest}.member")
+
+    @classmethod
+    def of_node(cls, path: str | os.PathLike[str], node: Mapping[str, Any]) -> Mark:
+        """Return the mark of the node whose node.json has the content `node`."""
+        folder = node.get(_FOLDER)
+        return cls(path, folder if isinstance(folder, str) else None)
+
+    def write(self) -> None:
+        """Mark the directory of a node that does not run yet. A failure is logged, and the node may run."""
+        try:
+            with DataDirectory.open(self._directory) as directory:
+                node = directory.read_node()
+                if node.get(_FOLDER) != self._folder:
+                    directory.update_node(**{_FOLDER: self._folder})
+        except RaftclusterError:  # Opening the node reports what is wrong with its directory.
+            return
+        content = {"cluster": node["cluster"], "directory": str(self._directory), "volume": self._volume()}
+        if self._read() == content:
+            return
+        try:
+            with refusals(self.file):
+                self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                replace_file(self.file, json.dumps(content).encode())
+                sync_directory(self.file.parent)
+        except RaftclusterError as error:
+            log.warning(
+                "the mark %s cannot be written, so this host could found a second cluster if it starts without its "
+                "data: %s (name a folder that this user may write to with --marks)",
+                self.file,
+                error.message,
+            )
+
+    def remove(self) -> None:
+        """Delete the mark if there is one. Raises `OSError`."""
+        if os.path.lexists(self.file):
+            self.file.unlink(missing_ok=True)
+
+    def reason_not_to_found(self, cluster: str) -> str:
+        """Return why this host must not take part in founding a cluster of this name, or "" if it may."""
+        content = self._read()
+        if content is None or content.get("cluster", cluster) != cluster:
+            return ""
+        return (
+            f"it was a member of cluster {cluster}, and {self._directory} is empty (bring its data back, start a "
+            f"member, or restore a backup on one host; to found an empty cluster, delete {self.file} there)"
+        )
+
+    def reason_not_to_join(self) -> str:
+        """Return why this host must not replace its former member, or "" if it may."""
+        volume = (self._read() or {}).get("volume")
+        mounted = _mount_points()
+        if not volume or not mounted or volume in mounted:
+            return ""
+        return (
+            f"its data was on a volume at {volume}, which is not mounted "
+            f"(mount it; to go on without that data, delete {self.file} there)"
+        )
+
+    def _read(self) -> dict[str, Any] | None:
+        """Return the content, or None without a mark. A mark that cannot be read still counts, with no content."""
+        try:
+            return read_object(self.file)
+        except RaftclusterError:
+            return {} if os.path.lexists(self.file) else None
+
+    def _volume(self) -> str:
+        """Return the mount point of the file system that has the directory, or "" if that is unknown."""
+        real = self._directory.resolve()
+        mounted = _mount_points()
+        return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")
+
+
+def _mount_points() -> list[str]:
+    """Return the mount points, from proc_pid_mountinfo(5). Unlike `os.path.ismount`, that knows bind mounts."""
+    lines: list[bytes] = []
+    with suppress(OSError):
+        lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    escaped = [line.split(b" ")[4] for line in lines]
+    return [os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), each)) for each in escaped]
