@@ -16,7 +16,7 @@ from typing import Any
 from raftcluster import Unavailable
 from raftcluster.assembly.client import Client
 from tests.e2e.hosts import COMMAND_SECONDS, Hosts
-from tests.support.children import Child
+from tests.support.children import STOP_SECONDS, Child
 from tests.support.helpers import eventually
 
 PORT = 9777
@@ -117,9 +117,10 @@ class RaftNode:
         self._child.stop()
         self._child = None
 
-    def stop(self) -> None:
+    def stop(self, seconds: float = STOP_SECONDS) -> None:
+        """End it with SIGTERM, and after `seconds` with SIGKILL."""
         if self._child is not None:
-            self._child.stop()
+            self._child.stop(seconds)
             self._child = None
 
 

@@ -312,6 +312,11 @@ class Postfix:
 
     def close(self) -> None:
         """End it and remove all that it had."""
+        self.stop()
+        shutil.rmtree(self._home)
+
+    def stop(self) -> None:
+        """End it at once. Its queue and its log stay for another `start`."""
         if self._child is not None:
             # `unshare` ends once the kernel has ended all in the namespace. Killed itself, it would end before they do,
             # and one that delivers a message would write while its directory is removed.
@@ -320,7 +325,7 @@ class Postfix:
                     first.kill()
                     self._child.process.wait(STOP_SECONDS)
             self._child.kill()
-        shutil.rmtree(self._home)
+            self._child = None
 
 
 def _each_once(main_cf: str) -> str:

@@ -1,4 +1,4 @@
-"""Three hosts, each with a node that has a quarantine, and a Postfix that routes marked mail to it."""
+"""Hosts, each with a node that has a quarantine, and a Postfix that routes marked mail to it."""
 
 from __future__ import annotations
 
@@ -95,10 +95,17 @@ class QuarantineHosts:
 
 
 @contextmanager
-def quarantine_hosts(hosts: Hosts, log: SystemLog, folder: Path, marking: str) -> Iterator[QuarantineHosts]:
-    """All of it, running. `marking` has the lines of main.cf that route mail to the quarantine."""
+def quarantine_hosts(
+    hosts: Hosts, log: SystemLog, folder: Path, marking: str, deadline: str = "15s"
+) -> Iterator[QuarantineHosts]:
+    """All of it, running. `marking` has the lines of main.cf that route mail to the quarantine.
+
+    `deadline` is that of the nodes' checks.
+    """
     with ExitStack() as stack:
-        site = QuarantineHosts(hosts, {number: RaftNode(hosts, number, folder) for number in hosts.numbers}, {})
+        site = QuarantineHosts(
+            hosts, {number: RaftNode(hosts, number, folder, deadline) for number in hosts.numbers}, {}
+        )
         for number, node in site.nodes.items():
             site.postfix[number] = Postfix(hosts, number, log, "permit", main=MAIN_CF + marking, master=MASTER_CF)
             stack.callback(site.postfix[number].close)
