@@ -436,7 +436,9 @@ class Guard:
         previous: Entry = (b"", previous_index, message["prevLogTerm"])
         last_index = previous_index + len(entries)
         commit = message["commit_index"]
-        if self.is_awaiting_snapshot or (self.is_disk_full and entries):
+        # A full node does not ask for the entries that it lacks, or the leader would send them all again and again.
+        needs_room = self.is_disk_full and (bool(entries) or not journal.has_entry(previous_index, previous[TERM]))
+        if self.is_awaiting_snapshot or needs_room:
             self._pass_heartbeat(peer, message, reply, engine.commit_index)
             return
         if not self.is_on("trim"):

@@ -7,6 +7,8 @@ spools it to a file, verifies its checksum, and installs it in one transaction. 
     sender -> receiver   {"index", "anchor"}, then the blocks in pieces of bytes, then {"bytes", "sha256"}
     block                length (4 bytes, big endian), msgpack [table, [[key, value], ...]]
 
+`snapshot_fetcher` decides when the receiver asks for one.
+
 The sender may be hostile. So the receiver bounds the snapshot's size and the transfer's duration, and a block that is
 larger than a frame is decoded row by row.
 """
@@ -16,19 +18,17 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from raftcluster.codec import pack, unpack, unpack_rows
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.recovery import Anchor
-from raftcluster.errors import FrameError, RaftclusterError, StorageFull, Unavailable
+from raftcluster.errors import FrameError, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits, malloc
 from raftcluster.storage.ports import Chunk, Row, TableStore
 from raftcluster.transport.ports import MessageStream
@@ -130,42 +130,13 @@ class SnapshotHolds:
 # The receiver uses the following functions.
 
 
-def begin_fetch(
-    open_stream: Callable[[str, str], MessageStream],
-    peer: str,
-    spool: Path,
-    store: TableStore,
-    post: Callable[[Callable[[], None]], None],
-    on_done: Callable[[bool], None],
-    name: str = "",
-) -> None:
-    """Fetch the snapshot of `peer` on a new thread, through the file `spool`, and install it in `store`.
+def reserved_bytes() -> int:
+    """Return the free space that a snapshot leaves untouched while it is received."""
+    return 2 * limits.DISK_RESERVE_BYTES
 
-    In every case `on_done` is then given to `post`, with True if the snapshot was installed. `name` is the peer's name
-    for the log.
-    """
 
-    def on_fetched(is_installed: bool) -> None:
-        post(partial(on_done, is_installed))
-        post(malloc.trim)  # When this runs, the replaced data is no longer held in memory.
-
-    def run() -> None:
-        try:
-            stream = open_stream(peer, "snapshot")
-        except RaftclusterError as error:
-            log.warning("no snapshot from %s: %s", name or peer, error)
-            on_fetched(False)
-            return
-        try:
-            fetch(stream, spool, store, on_fetched)
-        finally:
-            stream.close()
-
-    try:
-        threading.Thread(target=run, name="raftcluster-fetch", daemon=True).start()
-    except RuntimeError as error:  # The process may not start any more threads.
-        log.warning("no snapshot from %s: %s", name or peer, error)
-        post(partial(on_done, False))
+def _log_error(error: Exception) -> None:
+    log.warning("no snapshot was received: %r", error)
 
 
 def fetch(
@@ -174,13 +145,14 @@ def fetch(
     store: TableStore,
     on_done: Callable[[bool], None],
     *,
+    on_error: Callable[[Exception], None] = _log_error,
     seconds: float = limits.FRAME_SECONDS,
     clock: Callable[[], float] = time.monotonic,
 ) -> None:
     """Receive a snapshot from `stream` into the file `spool`, verify it, and install it in `store`.
 
     In every case `on_done` is called once, with True if the snapshot was installed. The store may call it later, on its
-    own thread.
+    own thread. If the snapshot could not be received, `on_error` is called before it.
 
     Each frame must arrive within `seconds`, and the whole at `limits.SNAPSHOT_BYTES_PER_SECOND` or faster. The file is
     unlinked before it is written, so that nothing of it is left whatever happens.
@@ -193,7 +165,7 @@ def fetch(
             index, anchor = _receive(stream, file, seconds, clock)
             file.seek(0)
         except Exception as error:  # noqa: BLE001 - This node applies nothing until `on_done` is called.
-            log.warning("no snapshot was received: %r", error)
+            on_error(error)
             on_done(False)
             return
         undo.pop_all()
@@ -229,7 +201,7 @@ def _receive(stream: MessageStream, file: BinaryIO, seconds: float, clock: Calla
         _check_rate(clock() - began_at, size, seconds)
         space = os.fstatvfs(file.fileno())
         free_bytes = space.f_bavail * space.f_frsize
-        if free_bytes < 2 * limits.DISK_RESERVE_BYTES + len(value):
+        if free_bytes < reserved_bytes() + len(value):
             text = f"no space for a snapshot, after {size} bytes"
             raise StorageFull(text, subject="snapshot", remedy="free disk space")
         checksum.update(value)

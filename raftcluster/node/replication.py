@@ -14,6 +14,7 @@ from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
+from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.membership.keystore import Keystore
@@ -81,6 +82,9 @@ class Replication:
 
         self.runtime = Runtime(self.mesh, facts["node_id"], facts["name"])
         """This runs the tick thread, through which every other part reaches the replica."""
+        self._fetcher = SnapshotFetcher(
+            self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
+        )
         self.replica = Replica(
             facts["node_id"],
             [facts["founder"]],
@@ -186,12 +190,4 @@ class Replication:
 
     def _fetch_snapshot(self, peer: str) -> None:
         """Begin to fetch the peer's tables, on a thread of its own."""
-        snapshots.begin_fetch(
-            self.mesh.open_stream,
-            peer,
-            self._storage.directory.path / SPOOL,
-            self._storage.tables,
-            self.runtime.post,
-            self.replica.on_snapshot_done,
-            self.mesh.label(peer),
-        )
+        self._fetcher.begin(peer, self.mesh.label(peer), self.replica.on_snapshot_done)

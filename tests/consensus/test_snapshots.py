@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import threading
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,7 +19,8 @@ from raftcluster.codec import pack, unpack
 from raftcluster.config import limits as config_limits
 from raftcluster.consensus import snapshots
 from raftcluster.consensus.recovery import Anchor
-from raftcluster.errors import FrameError, Unavailable
+from raftcluster.consensus.snapshot_fetcher import NO_ROOM_SECONDS, SnapshotFetcher
+from raftcluster.errors import FrameError, StorageFull, Unavailable
 from raftcluster.internal import limits
 from raftcluster.storage.ports import Unit
 from raftcluster.storage.tables import LmdbTableStore
@@ -126,7 +129,7 @@ def test_without_threads_no_snapshot_is_fetched_and_the_failure_is_reported(
     posted: list[Callable[[], None]] = []
     done: list[bool] = []
     with no_more_threads():
-        snapshots.begin_fetch(lambda *_: Pipe(), "n2", tmp_path / "spool", stores[1], posted.append, done.append)
+        SnapshotFetcher(lambda *_: Pipe(), tmp_path / "spool", stores[1], posted.append).begin("n2", "mx2", done.append)
     for work in posted:
         work()
     assert done == [False]
@@ -266,3 +269,75 @@ def test_a_malformed_anchor_is_refused() -> None:
     for data in (b"\x90", b"\x01", b"", Anchor(0, 1, b"", 1, (), 0).encode()):
         with pytest.raises(FrameError):
             Anchor.decode(data)
+
+
+class Receiver:
+    """A node that is offered a snapshot again and again, with a clock and free space that the test sets."""
+
+    def __init__(self, stores: list[LmdbTableStore], folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.source, self.target = stores
+        fill(self.source, 9, {b"key": b"value"})
+        self.now = 1.0
+        self.free_mib = 0
+        self.streams = 0
+        self.fetcher = SnapshotFetcher(self.open, folder / "spool", self.target, lambda work: work(), lambda: self.now)
+        monkeypatch.setattr(os, "statvfs", self.space)
+
+    def space(self, path: object) -> SimpleNamespace:
+        return SimpleNamespace(f_bavail=self.free_mib, f_bfree=self.free_mib, f_blocks=1000, f_frsize=limits.MIB)
+
+    def open(self, peer: str, kind: str) -> Pipe:
+        self.streams += 1
+        pipe = Pipe()
+        snapshots.serve(self.source, peer, pipe)
+        return pipe
+
+    def offer_for(self, seconds: float) -> bool:
+        """Offer the snapshot four times a second, and return True as soon as it is installed."""
+        done: SimpleQueue[bool] = SimpleQueue()
+        for _ in range(int(4 * seconds)):
+            self.now += 0.25
+            self.fetcher.begin("n1", "mx1", done.put)
+            if done.get(timeout=60):
+                return True
+        return False
+
+
+def test_a_full_node_asks_for_no_snapshot_and_says_so_once_a_minute(
+    stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    receiver = Receiver(stores, tmp_path, monkeypatch)
+    assert not receiver.offer_for(90)
+    assert receiver.streams == 0
+    first, second = caplog.messages
+    assert first.startswith(f"no snapshot from mx1: {tmp_path} has 0 MiB left")
+    assert second == f"{first} (119 more like this)"
+
+    receiver.free_mib = 100
+    assert receiver.offer_for(1)
+    assert hashes(receiver.target) == hashes(receiver.source)
+
+
+@pytest.mark.parametrize("is_room_made", [True, False])
+@pytest.mark.parametrize("step", ["receive", "install"])
+def test_a_snapshot_that_has_not_fitted_waits_for_more_room_or_for_a_long_time(
+    stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, is_room_made: bool
+) -> None:
+    def refuse(*arguments: object) -> None:
+        raise StorageFull("no space", subject="snapshot")
+
+    receiver = Receiver(stores, tmp_path, monkeypatch)
+    receiver.free_mib = 100
+    with monkeypatch.context() as too_large:
+        if step == "receive":
+            too_large.setattr(snapshots, "_receive", refuse)
+        else:
+            too_large.setattr(LmdbTableStore, "_replace", refuse)
+        assert not receiver.offer_for(30)
+    assert receiver.streams == 1
+
+    if is_room_made:
+        receiver.free_mib = 200
+    else:
+        receiver.now += NO_ROOM_SECONDS
+    assert receiver.offer_for(1)

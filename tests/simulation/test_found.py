@@ -432,3 +432,28 @@ def test_a_leader_has_one_successor_campaign_of_several_that_ask() -> None:
         lab.tick("n1")
     asked = [node for node in ("n2", "n3") for message in lab.take("n1", node) if message["type"] == "timeout_now"]
     assert asked == ["n2"]
+
+
+def test_a_full_follower_is_sent_each_entry_once_and_catches_up_when_it_has_room() -> None:
+    """It used to ask for what it lacked after every heartbeat, and the leader sent all of that again."""
+    lab = GuardedLab(THREE)
+    lab.elect("n1", ["n2"])
+    lab.flow(THREE)
+    lab.logs["n3"].on_health("full", "no space")
+    lab.settle("n3")
+    lab.command("n1")
+    lab.flow(THREE)
+
+    for _ in range(10):
+        lab.beat("n1")
+        for message in lab.take("n1", "n3"):
+            assert not message.get("entries")
+            lab.deliver("n1", "n3", message)
+        lab.give("n3", "n1")
+        lab.flow(["n1", "n2"], rounds=1)
+    assert lab.history("n3") != lab.history("n1")
+
+    lab.logs["n3"].on_health("ok", "")
+    lab.settle("n3")
+    lab.flow(THREE)
+    assert lab.history("n3") == lab.history("n1")
