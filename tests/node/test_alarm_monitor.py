@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from raftcluster import read_events
+from raftcluster import NodeHealth, read_events
 from raftcluster.internal import limits
 from raftcluster.node.alarms import monitor, sampler
 from raftcluster.transport import sockets
@@ -44,6 +44,21 @@ def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypat
     lines = [line for line in out.read_text().splitlines() if f"member-down {name}" in line]
     assert lines == [f"[test] warning: member-down {name}", f"[test] ended: member-down {name}"]
     assert events(cluster.path(other), "member-down") == ["alarm-raised", "alarm-ended"]
+
+
+def test_a_dead_member_stays_down_when_it_loses_its_vote(tmp_path, monkeypatch):
+    """As a learner it used to get the grace of a host that has just joined, and its alarm was announced as ended."""
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 2.0)
+    with Cluster(tmp_path, 3) as cluster:
+        node = cluster.nodes[0]
+        dead = cluster.nodes[2].id
+        eventually(lambda: any(each.enabled for each in node.members.features()))
+        cluster.stop(2)
+        eventually(lambda: events(cluster.path(0), "member-down"), SECONDS, "the alarm")
+        node.certs.rotate(exclude=["mx2"])
+        eventually(lambda: dead not in node._monitor._sampler.sample().voters, SECONDS, "the loss of its vote")
+        eventually(lambda: "mx2 is down or unreachable; 2 of 2" in NodeHealth.from_status(node.status()).summary)
+        assert "alarm-ended" not in events(cluster.path(0), "member-down")
 
 
 def test_a_joining_member_is_down_only_once_it_is_overdue(tmp_path, monkeypatch, caplog):

@@ -21,7 +21,7 @@ from raftcluster.transport.certificates import validity
 from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
-"""The operator has this long to start a node that has joined, before it counts as down."""
+"""The operator has this long to first start a node that has joined, before it counts as down."""
 _OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
 """A link that is refused for one of these reasons shows that a node of this cluster runs at its other end."""
 
@@ -103,10 +103,12 @@ class NodeSampler:
         voters = replica.journal.voters()
         observers = frozenset(filter(replica.engine.is_observer, view.live()))
         away = [each.node_id for each in view.away(voters)]
+        # A member reports its features as soon as it runs. From then on it has no grace, even without a vote.
+        started = {*voters, *observers, *away, *view.reported}
         names = {
             member: each.name
             for member, each in view.live().items()
-            if member in {*voters, *observers, *away} or now - each.joined_at > 1000 * JOINING_SECONDS
+            if member in started or now - each.joined_at > 1000 * JOINING_SECONDS
         }
         links = {
             peer: each.round_trip or 0.0 for peer, each in self._mesh.links().items() if peer in replica.guard.linked
