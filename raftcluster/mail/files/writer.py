@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 import shutil
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -44,12 +45,26 @@ class Writer:
         It is empty at the start, so every file is written once.
         """
         self._index_type = ""
+        self._step_began: float | None = None
+        """This is the monotonic time at which the current step of `apply` began, or None between its calls."""
         self.errors: Sequence[str] = ()
         """These say where Postfix names a file in a way that stalls mail, and what to do about it."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
         """Write the files that differ from `values`, and raise `FilesNotWritten` for those that fail."""
+        self._step_began = time.monotonic()
+        try:
+            self._apply(values, revision)
+        finally:
+            self._step_began = None
+
+    def waiting(self) -> float:
+        """Return the seconds for which the work on one file has not ended, or 0 if there is none."""
+        began = self._step_began
+        return 0.0 if began is None else time.monotonic() - began
+
+    def _apply(self, values: Mapping[str, Value], revision: int) -> None:
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
         problems: dict[str, str] = {}
         configuration = None
@@ -93,6 +108,8 @@ class Writer:
         if not self._folder.is_dir():
             self._folder.mkdir()
             self._folder.chmod(0o755)
+        with suppress(OSError):
+            os.utime(self._folder)  # A frozen folder makes this wait, and so is found before a file has to change.
         names = sorted(wanted, key=lambda name: name not in self._written)
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:
@@ -120,6 +137,7 @@ class Writer:
 
     def _write(self, name: str, value: Value) -> bool:
         """Replace a file and its index, unless both are as they were made of this value; True if they were replaced."""
+        self._step_began = time.monotonic()
         known, stamps = self._written.get(name, (None, {}))
         if stamps and known == value and all(_stamp(path) == stamp for path, stamp in stamps.items()):
             return False

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Rejected, Unavailable
+from raftcluster import NodeHealth, Rejected, Unavailable
 from raftcluster.config import reconciler
 from raftcluster.mail.files import api as files_api
 from raftcluster.mail.files import limits as files_limits
@@ -294,6 +294,22 @@ def test_a_host_that_takes_too_long_is_named(site: Site, monkeypatch: pytest.Mon
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
     go_on.set()
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])
+
+
+def test_a_host_whose_folder_hangs_is_not_healthy(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def health() -> NodeHealth:
+        return NodeHealth.from_status(site.cluster[0].status())
+
+    thawed = threading.Event()
+    monkeypatch.setattr(files_api, "FILES_LATE_SECONDS", 0.2)
+    monkeypatch.setattr(writer, "sync_directory", lambda folder: thawed.wait(60))
+    try:
+        site.cluster[0].files.put("r.txt", ANN)
+        eventually(lambda: f"a write to {site.folder / 'mx0'} has not ended" in health().summary)
+        assert health().level == "warning"
+    finally:
+        thawed.set()
+    eventually(lambda: "files-late" not in site.cluster[0].status()["alarms"])
 
 
 def test_a_deleted_folder_comes_back_without_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
