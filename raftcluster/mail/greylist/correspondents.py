@@ -16,6 +16,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.addresses import mailbox_of, plain_address
 from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.machine.machine import NAME
@@ -32,6 +33,7 @@ from raftcluster.mail.greylist.machine.rules import (
 from raftcluster.mail.greylist.postfix_log import read_outgoing
 
 log = logging.getLogger("raftcluster.greylist")
+_failures = QuietLog(log)
 
 BATCH_ROWS: Final = 100  # per command
 PATH_BYTES: Final = 256  # of an address in SMTP (RFC 5321, 4.5.3.1.3)
@@ -136,4 +138,4 @@ def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
 
 def _on_result(_: Value | None, error: RaftclusterError | None) -> None:
     if error is not None:
-        log.info("a correspondent was not stored: %s", error)
+        _failures.warning(f"a correspondent was not stored: {error}")

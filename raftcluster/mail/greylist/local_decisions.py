@@ -33,6 +33,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
+from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.local_records import (
     Applied,
     LocalAlias,
@@ -112,6 +113,7 @@ class LocalDecisions:
         self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch | None] = SimpleQueue()
         self._lock = threading.Lock()
         self._closed = False
+        self._troubles = QuietLog(log)
         self._thread: threading.Thread | None = None
         # Only the worker uses what follows.
         self._merging = False
@@ -192,7 +194,7 @@ class LocalDecisions:
                 try:
                     thread.start()
                 except RuntimeError as error:  # The system has no more threads; the next request tries again.
-                    log.warning("the node cannot decide alone: %s", error)
+                    self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
                     return False
                 self._thread = thread
             if job is not None:
@@ -247,7 +249,7 @@ class LocalDecisions:
                 return
         except STORE_ERRORS as error:
             # The cluster decides without the node's record, which is merged later if it can be read.
-            log.warning("what the node decided alone cannot be read: %s", error)
+            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
         job.on_merged(None)
 
     def _decide(self, jobs: list[_Decide]) -> int:
@@ -273,7 +275,7 @@ class LocalDecisions:
                 if len(self._repeated) > REPEATED_MAX:
                     self._repeated.popitem(last=False)
         except (RaftclusterError, ValueError, cut_short) as error:  # Also a damaged row in the cluster's tables.
-            log.warning("the node cannot decide alone: %s", error)
+            self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
         for job, answer in zip(jobs, answers, strict=True):
             job.on_decided(answer)
         return added
@@ -361,7 +363,7 @@ class LocalDecisions:
                 return
             batch = self._next_batch()
         except STORE_ERRORS as error:
-            log.warning("what the node decided alone cannot be read: %s", error)
+            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
             self._report(self._wanted, error)
             return
         if batch is not None:
@@ -396,7 +398,7 @@ class LocalDecisions:
             try:
                 table.remove(rows)
             except STORE_ERRORS as failure:  # The rows are merged again, which changes nothing.
-                log.warning("what was merged cannot be removed: %s", failure)
+                self._troubles.warning(f"what was merged cannot be removed: {failure}", "remove")
             else:
                 if table is self._records and not table.keys:
                     log.info("what this node decided alone is merged")
@@ -417,7 +419,7 @@ class LocalDecisions:
             for table in self._tables.values():
                 table.remove_expired(self._now, most)
         except STORE_ERRORS as error:
-            log.warning("what the node decided alone cannot be read: %s", error)
+            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
 
 
 def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> list[Value]:

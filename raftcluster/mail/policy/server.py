@@ -29,6 +29,7 @@ from typing import Final
 
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
@@ -108,7 +109,7 @@ class PolicyServer:
         self.durations = [0] * (len(DURATION_BOUNDS) + 1)
         """The number of checks that took up to each of `DURATION_BOUNDS` seconds, and longer."""
         self.total_duration = 0.0
-        self._last_warning: dict[str, tuple[float, int]] = {}
+        self._problems = QuietLog(log)
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
@@ -243,14 +244,9 @@ class PolicyServer:
                     self._poller.fail(connection, error)
 
     def warn(self, kind: str, message: str) -> None:
-        """Count and log a problem, at most once a second per kind: a hostile client must not fill the log."""
+        """Count and log a problem, at most once a minute per kind: no client or outage may fill the log."""
         self._counts[kind] += 1
-        now = time.monotonic()
-        last, count = self._last_warning.get(kind, (now - 1.0, 0))
-        if now - last >= 1.0:
-            more = self._counts[kind] - count - 1
-            log.warning("policy client: %s%s", message, f" ({more} more like this)" if more and count else "")
-            self._last_warning[kind] = (now, self._counts[kind])
+        self._problems.warning(f"policy client: {message}", kind)
 
     def _note_state(self, state: str) -> None:
         self._has_seen_rcpt = state == RCPT

@@ -36,7 +36,7 @@ from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
 from raftcluster.mail.quarantine.records import RecordIds
-from raftcluster.mail.quarantine.store import MessageStore, is_id
+from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_id
 from raftcluster.mail.quarantine.sweeper import Sweeper
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
@@ -111,7 +111,9 @@ class Copies(Background):
         self._unasked: Iterator[list[str]] | None = None
         """The rest of `_wanted`, if the last round has not reached its end."""
         self._is_full = False
-        """True from a copy that the store has refused until a file is deleted or a survey is made."""
+        """True from a copy that the store has refused until a file is deleted, the disk has room, or a survey is made."""
+        self._awaited_bytes = 0
+        """The disk has had no room for a copy of this size. It is 0 if the disk is not the obstacle."""
         self._backlog = Backlog()
         self._has_counted = False
         """True once all records were read from tables that had caught up with the cluster."""
@@ -407,6 +409,9 @@ class Copies(Background):
         """Ask the members for the messages in `_wanted`, newest first. The next round goes on where this one ends."""
         end = time.monotonic() + _TURN_SECONDS
         failed: set[str] = set()
+        if self._awaited_bytes and self._has_disk_room(self._awaited_bytes):
+            self._awaited_bytes = 0
+            self._is_full = False
         if self._is_full or self._unasked is not None:
             self._fetch_batch(self._newly_wanted, failed)
         self._newly_wanted = []
@@ -435,6 +440,8 @@ class Copies(Background):
                         self._put(ident, message)
                     except RaftclusterError:
                         self._is_full = True
+                        if not self._has_disk_room(len(message)):
+                            self._awaited_bytes = len(message)
                         return
                     del lacking[ident]
                     self._note_arrival(ident)
@@ -442,6 +449,12 @@ class Copies(Background):
         if not failed:
             self._note_absence(list(lacking), linked)
             self._wanted.remove(due)
+
+    def _has_disk_room(self, size: int) -> bool:
+        try:
+            return has_disk_room(self._store.folder, size)
+        except OSError:
+            return False
 
     def _note_arrival(self, ident: str) -> None:
         self._wanted.remove([ident])

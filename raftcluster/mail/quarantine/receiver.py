@@ -28,6 +28,7 @@ from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.background import Background
+from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import DataDecoder, IncomingMessage, Intake
@@ -74,8 +75,9 @@ class LmtpReceiver(Background):
 
     async def _serve(self) -> None:
         intake = Intake(self._folder)
+        deferrals = QuietLog(log)
         server = await self._loop.create_server(
-            lambda: _Connection(self._hold, intake, self._loop), sock=self._listener
+            lambda: _Connection(self._hold, intake, deferrals, self._loop), sock=self._listener
         )
         await self._stop.wait()
         server.close()
@@ -93,9 +95,9 @@ class _Connection(LMTP):
     line_length_limit = 2 * _LINE_BYTES
     """This limits commands and what is read ahead. The lines of a message may have any length."""
 
-    def __init__(self, hold: Hold, intake: Intake, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, hold: Hold, intake: Intake, deferrals: QuietLog, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(
-            _Handler(),
+            _Handler(deferrals),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
             enable_SMTPUTF8=True,
             hostname="localhost",
@@ -105,6 +107,7 @@ class _Connection(LMTP):
         self.command_size_limits = defaultdict(lambda: _LINE_BYTES)
         self._hold = hold
         self._intake = intake
+        self._deferrals = deferrals
         self.held = Envelope("")
         self._bytes = 0
 
@@ -122,7 +125,7 @@ class _Connection(LMTP):
         elif arg:
             await self.push("501 5.5.4 the syntax is DATA")
         elif self._intake.is_busy():
-            await self.push(_refusal("451 4.3.2", "too many messages are arriving at once"))
+            await self.push(_deferral(self._deferrals, "451 4.3.2", "too many messages are arriving at once"))
         else:
             with self._intake.message() as message:
                 await self.push("354 End data with <CR><LF>.<CR><LF>")
@@ -148,7 +151,7 @@ class _Connection(LMTP):
             text = f"the message has {message.size} bytes, and the quarantine takes {limits.QUARANTINE_MESSAGE_BYTES}"
             return _refusal("552 5.3.4", text)
         if message.is_dropped:
-            return _refusal("452 4.3.1", "the messages that are arriving at once are too large")
+            return _deferral(self._deferrals, "452 4.3.1", "the messages that are arriving at once are too large")
         try:
             async with self._intake.memory_for(message):
                 ident = await asyncio.to_thread(self._load_and_hold, message)
@@ -198,6 +201,9 @@ class _Connection(LMTP):
 class _Handler:
     """aiosmtpd's hooks."""
 
+    def __init__(self, deferrals: QuietLog) -> None:
+        self._deferrals = deferrals
+
     async def handle_EHLO(  # noqa: N802
         self, connection: _Connection, session: Any, envelope: Any, name: str, replies: list[str]
     ) -> list[str]:
@@ -207,7 +213,7 @@ class _Handler:
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):
             log.error("a message was not held", exc_info=error)
-        return _refusal("451 4.3.0", str(error))
+        return _deferral(self._deferrals, "451 4.3.0", str(error), cause=getattr(error, "code", ""))
 
 
 def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> str:
@@ -219,8 +225,16 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 
 
 def _refusal(code: str, text: str) -> str:
-    """Log why a message is refused, and return a reply that does not say it, because a bounce would quote that."""
-    log.warning("not held: %s %s", code, f"{text.encode('unicode_escape').decode():.600}")
-    if code.startswith("4"):
-        return f"{code} temporary failure, try again later"
+    """Log why a message is refused for good, and return a reply that does not say it, because a bounce quotes that."""
+    log.warning("%s", _not_held(code, text))
     return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"
+
+
+def _deferral(deferrals: QuietLog, code: str, text: str, cause: str = "") -> str:
+    """Do as `_refusal` does for a message that Postfix will offer again, but log each cause only once a minute."""
+    deferrals.warning(_not_held(code, text), kind=f"{code} {cause}")
+    return f"{code} temporary failure, try again later"
+
+
+def _not_held(code: str, text: str) -> str:
+    return f"not held: {code} {text.encode('unicode_escape').decode():.600}"

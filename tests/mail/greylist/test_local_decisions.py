@@ -245,7 +245,7 @@ def test_local_decisions_share_writes(node: Node, monkeypatch: pytest.MonkeyPatc
     assert writes[0] < 50 and len(writes) <= 3
 
 
-def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     node.check()
     node.host.now += DELAY
 
@@ -255,7 +255,9 @@ def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None
     with monkeypatch.context() as patched:
         patched.setattr(node.rows, "write", full)
         node.host.failure = CUT
-        assert told(node.check()) == ("defer", "unavailable", True)
+        for _ in range(3):
+            assert told(node.check()) == ("defer", "unavailable", True)
+    assert caplog.text.count("cannot decide alone") == 1
     assert told(node.check()) == ("pass", "waited", True)
 
 

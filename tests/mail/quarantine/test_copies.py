@@ -247,6 +247,25 @@ def test_a_full_host_takes_copies_as_soon_as_a_discard_has_made_room(cluster: Cl
     wait_for_copies(cluster, second)
 
 
+def test_a_host_takes_copies_as_soon_as_its_disk_has_room_again(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It used to wait for the next survey, which can be ten minutes away."""
+    wait_until_ready(*cluster)
+    keeper = cluster[2].keeper
+    assert keeper is not None
+    disk_usage = shutil.disk_usage
+
+    def usage(folder: Path) -> Any:
+        return disk_usage(folder)._replace(free=0) if folder == keeper.store.folder else disk_usage(folder)
+
+    with monkeypatch.context() as full:
+        full.setattr(shutil, "disk_usage", usage)
+        ident = hold(cluster[0], "while it is full")
+        eventually(lambda: keeper.copies.trouble, what="the copy is refused")
+    wait_for_copies(cluster, ident)
+
+
 def test_a_file_whose_record_was_never_seen_is_deleted_only_after_a_while(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,7 +50,8 @@ def test_the_command_that_the_alarm_names_makes_room_at_each_limit(
     assert done.stdout.split() == ["retention", "14d", "messages", "1", "when_full", "wait"]
     oldest = host.hold()
     assert offer(host, "<b@example.net>") == REFUSED
-    assert "the quarantine is full: 1 messages" in caplog.text
+    assert offer(host, "<b@example.net>") == REFUSED
+    assert caplog.text.count("not held: 451 4.3.0 the quarantine is full: 1 messages") == 1
     follow_the_alarm(host)
     host.hold(MESSAGE, "<b@example.net>", ANN)
     eventually(lambda: not alarm(host), what="the alarm ends")
