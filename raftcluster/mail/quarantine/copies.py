@@ -111,7 +111,10 @@ class Copies(Background):
         self._unasked: Iterator[list[str]] | None = None
         """The rest of `_wanted`, if the last round has not reached its end."""
         self._is_full = False
-        """True from a copy that the store has refused until a file is deleted, the disk has room, or a survey is made."""
+        """This is true after the store has refused a copy.
+
+        That ends when a file is deleted, when the disk has room again, and with a survey.
+        """
         self._awaited_bytes = 0
         """The disk has had no room for a copy of this size. It is 0 if the disk is not the obstacle."""
         self._backlog = Backlog()
