@@ -21,6 +21,7 @@ which needs no further generation.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -199,6 +200,11 @@ COMMANDS: Commands = {
 }
 
 
+def is_chain_first(named: Collection[str], node_id: str) -> bool:
+    """Return True if the chain, which has the `named` voters, must lose this member before the engine does."""
+    return node_id in named and len(named) % 2 == 0
+
+
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
     """Return the leader's next actions for a demotion. It is called while no change of the voters is uncommitted."""
     # A leader whose tables were behind may have given a vote to a learner that was an observer by then.
@@ -208,8 +214,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     if not node_id or view.head is None:
         return []
     named = view.head.content().voters
-    is_chain_first = node_id in named and len(named) % 2 == 0
-    if node_id in local.voters and not is_chain_first:
+    if node_id in local.voters and not is_chain_first(named, node_id):
         return [RemoveVoter(node_id)]
     if view.pending is not None or view.amendment is not None:
         return []

@@ -37,7 +37,7 @@ from typing import Final
 
 from raftcluster.consensus import rollback_detector, table_comparer
 from raftcluster.consensus.guard import GUARDS
-from tests.simulation import counting, soak, targets
+from tests.simulation import counting, observers, soak, targets
 from tests.simulation.faults import KINDS
 from tests.simulation.mutation import killed_by
 from tests.simulation.profiles import PROFILES
@@ -165,7 +165,9 @@ def arguments() -> argparse.Namespace:
         nargs="+",
         default=[],
         metavar="GUARD",
-        choices=sorted([*GUARDS, *rollback_detector.CHECKS, *table_comparer.CHECKS, *DATE_CHECKS]),
+        choices=sorted(
+            [*GUARDS, *rollback_detector.CHECKS, *table_comparer.CHECKS, *DATE_CHECKS, *observers.MECHANISMS]
+        ),
         help="guards to leave out",
     )
     parser.add_argument(

@@ -361,6 +361,10 @@ class Faults:
         if self._residents is not None:
             self._residents.remove()
 
+    def _role(self) -> None:
+        if self._residents is not None:
+            self._residents.change_role()
+
     def _rotate(self) -> None:
         if self._residents is not None:
             self._residents.command(["rotate", "x", [], self._world.chance(0.3)])

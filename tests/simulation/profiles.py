@@ -61,6 +61,8 @@ class Options:
     """Whether members, certificates and links follow the cluster's record, as under the product's reconciler."""
     dated: bool = False
     """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `residents`."""
+    observers: bool = False
+    """Whether some hosts join as observers, and members change their roles. Needs `residents`."""
     destroyed: bool = False
     """Whether the cluster is dismantled in the end."""
     stops: bool = False
@@ -263,6 +265,18 @@ def _members(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _observers(random: Random) -> Options:
+    """Voters and observers join, change their roles and are removed, while nodes crash and certificates are renewed."""
+    faults = (*PARTITIONS, *CRASHES, "pause", "transfer", "admit", "remove", *("rotate",) * 3, *("role",) * 12)
+    options = _members(random)
+    timing = replace(options.timing, heartbeat=0.1, election_min=0.4, election_max=1.0, check_quorum=1.5)
+    return replace(
+        options, observers=True, spares=random.choice((3, 4, 4)), faults=faults, faults_per_second=1.5, seconds=8.0,
+        operations_per_second=2.0, destroyed=random.random() < 0.1, sweep=4.0, compare=4.0, timing=timing,
+        reconnect=random.choice((0.1, 0.3)),
+    )  # fmt: skip
+
+
 def _renewal(random: Random) -> Options:
     """Wall clocks jump by more than a certificate's life and back, and a renewal falls between the two jumps.
 
@@ -341,6 +355,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "half_broken": _half_broken,
     "lame": _lame,
     "members": _members,
+    "observers": _observers,
     "renewal": _renewal,
     "stops": _stops,
     "objects": _objects,

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.consensus.voter_set import VoterChange
+from raftcluster.membership import decisions
 from raftcluster.membership.actions import (
     Action,
     AddVoter,
@@ -31,6 +32,7 @@ from raftcluster.membership.actions import (
     Renew,
     RequestCertificate,
     RequestReadmission,
+    RequestStanding,
     SignTombstone,
     StopRemoved,
     StoreGeneration,
@@ -40,7 +42,7 @@ from raftcluster.membership.actions import (
     Wipe,
 )
 from raftcluster.membership.decisions import decide, peers
-from raftcluster.membership.manifests import is_endorsed, link_digest, majority
+from raftcluster.membership.manifests import is_endorsed, link_digest
 from raftcluster.membership.reconciler import OVERTAKEN
 from raftcluster.membership.tables import ClusterView
 from raftcluster.node.voters import EngineVoters
@@ -84,6 +86,10 @@ class Resident:
         self.endorsed: dict[int, bytes] = {}
         self.asked: set[int] = set()
         """Generations that it was let into with the key of its way back."""
+        self.keys: dict[int, bytes] = {}
+        """Maps each stored generation to the request that stands for its key."""
+        self.spare = b""
+        """This request stands for the spare key."""
         self.presented, self.revision = 0, 0
         self.trusted: tuple[int, ...] = ()
         self.pins: dict[str, frozenset[bytes]] = {}
@@ -102,6 +108,37 @@ class Resident:
         self._alone: float | None = self._world.time
         self._destroying: float | None = None
         self._asked_at = self._sought_at = 0.0
+
+    @property
+    def is_isolated(self) -> bool:
+        """Return whether it lacked a leader, or links to a majority, when it last looked."""
+        return self._alone is not None
+
+    # ---- keys
+
+    def unused_spare(self) -> bytes:
+        """Return what `Keystore.spare` does."""
+        return b"" if self.spare in self.keys.values() else self.spare
+
+    def _request_spare(self) -> bytes:
+        self.spare = self.unused_spare() or f"spare-{self.name}-{self._world.random.random()}".encode()
+        return self.spare
+
+    def _has_key(self, number: int) -> bool:
+        """Return whether its disk has the key for which its certificate of this generation was made."""
+        return self._all.certified.get((number, self.name)) in {
+            self.spare,
+            *self.keys.values(),
+            *self.requests.values(),
+        }
+
+    def _store(self, number: int) -> None:
+        if self.process.options.observers:
+            self._all.check(self._has_key(number), f"{self.name} has lost its key of generation {number}")
+            self.keys[number] = self._all.certified[number, self.name]
+            self.spare = self.unused_spare()
+        self.requests.pop(number, None)
+        self.stored.add(number)
 
     # ---- links
 
@@ -159,7 +196,7 @@ class Resident:
         replica, now = self.process.replica, self._world.time
         assert replica is not None
         leader = replica.engine.is_leader
-        if len(self.links) + 1 >= majority(len(self.pins) + 1) and replica.has_leader:
+        if decisions.has_majority(view, [self.name, *self.pins], [self.name, *self.links]) and replica.has_leader:
             self._alone = None
         elif self._alone is None:
             self._alone = now
@@ -176,7 +213,7 @@ class Resident:
             caught_up=[each for each in learners if replica.has_caught_up(each)] if leader else (),
             signed=ending is not None and self.name in ending.signatures,
             endorsed=ending is not None and is_endorsed(voters, list(ending.signatures)),
-            recorded=self.recorded,
+            recorded=self.recorded, spare=self.unused_spare(),
             destroying_s=0.0 if self._destroying is None else now - self._destroying,
             founder=self._all.founder == self.name, **self._dates(),
         )  # fmt: skip
@@ -202,6 +239,8 @@ class Resident:
                 self.requests.setdefault(number, f"csr-{number}-{self.name}-{self._world.random.random()}".encode())
                 self.on_disk.add(number)
                 self._propose(["csr", number, self.name, self.requests[number]])
+            case RequestStanding():
+                self._propose(["standing", self.name, view.newest, self._request_spare()])
             case Mint():
                 self._mint(view)
             case StoreGeneration(number, root, certificate):
@@ -209,8 +248,7 @@ class Resident:
                 self.rooted.add(number)
                 self.on_disk.add(number)
                 if certificate is not None:
-                    del self.requests[number]
-                    self.stored.add(number)
+                    self._store(number)
             case TrustGeneration():
                 assert view.pending is not None
                 self._endorse(view.pending.sequence, link_digest(view.pending.manifest, view.pending.root))
@@ -238,6 +276,7 @@ class Resident:
                 self._all.check(self.presented not in numbers, f"{self.name} deletes what it presents")
                 for number in numbers:
                     self.requests.pop(number, None)
+                    self.keys.pop(number, None)
                 for held in (self.stored, self.rooted, self.on_disk):
                     held.difference_update(numbers)
             case RequestReadmission():
@@ -348,6 +387,8 @@ class Resident:
             return
         held = [each for each in (view.active, view.pending) if each is not None and each.root]
         has = {*self.stored, *self.requests, *self.asked}
+        if self.process.options.observers:
+            has = {*self.stored, *filter(self._has_key, range(view.newest + 1))}
         found = [each for each in held if self.name in each.certificates and each.number in has]
         if found:
             self.take(found[-1].number, tuple(each.number for each in held), view)
@@ -356,7 +397,8 @@ class Resident:
             shown = next((number for number in sorted(has, reverse=True) if pin(number, self.name) in me.pins), 0)
             if shown:
                 self._waits = True
-                command = ["return", "x", self.name, pin(shown, self.name), b"back"]
+                request = self._request_spare() if self.process.options.observers else b"back"
+                command = ["return", "x", self.name, pin(shown, self.name), request]
                 self._all.submit(other.process, command, self._returning, PATIENCE_SECONDS)
         elif view.newest > self._awaiting or (view.pending is None and view.active.number < self._awaiting):
             self._awaiting = 0  # given up
@@ -369,8 +411,7 @@ class Resident:
 
     def take(self, number: int, roots: tuple[int, ...], view: ClusterView) -> None:
         """A certificate, and the roots that are trusted with it, from somebody else: a bundle."""
-        self.requests.pop(number, None)
-        self.stored.add(number)
+        self._store(number)
         self.rooted.update(roots)
         self._all.dates |= {
             each.number: date_of(each.root) for each in (view.active, view.pending) if each and each.root

@@ -21,9 +21,11 @@ from typing import Any, Final
 from raftcluster.consensus.cluster_time import FRESH_MS
 from raftcluster.consensus.operations import Operation
 from raftcluster.machine import ReadTables
+from raftcluster.membership import roles
 from raftcluster.membership.manifests import is_endorsed
 from raftcluster.membership.records import SCHEMA
 from raftcluster.membership.tables import ClusterTables, ClusterView
+from tests.simulation import observers
 from tests.simulation.checker import Checker
 from tests.simulation.process import EPOCH_MS, Process
 from tests.simulation.resident import BACKDATED_MS, Resident
@@ -59,6 +61,10 @@ class Residents:
         self.all = {name: Resident(process, self, disabled) for name, process in processes.items()}
         self.dates = {1: EPOCH_MS}
         """Generation -> the wall clock of its minter."""
+        self.certified: dict[tuple[int, str], bytes] = {}
+        """Maps a generation and a member to the request that its certificate was made for, which stands for the key."""
+        self._observers: set[str] = set()
+        """These hosts are invited as observers."""
         self._former_clocks: list[tuple[str, float, float]] = []
         """(host, offset of its wall clock, until when)"""
         self.genesis = genesis([*FACTS, founder], self._host(founder))
@@ -158,7 +164,7 @@ class Residents:
         up = [each.process for each in self.all.values() if each.process.up and each.member and not each.left]
         return self._world.random.choice(up) if up else None
 
-    def _view(self) -> ClusterView | None:
+    def view(self) -> ClusterView | None:
         """Of the process that has applied most."""
         up = [each for each in self.all.values() if each.process.replica is not None and each.member]
         views = [each.view() for each in up]
@@ -171,6 +177,8 @@ class Residents:
         ]
         if new and not self.destroying:
             self._joining.add(new[0].name)
+            if new[0].process.options.observers and self._world.chance(0.4):
+                self._observers.add(new[0].name)
             self._invite(new[0])
 
     def _invite(self, host: Resident) -> None:
@@ -182,6 +190,10 @@ class Residents:
         if process is None:
             again()
             return
+        if process.options.observers and roles.FEATURE not in self.all[process.name].view().enabled:
+            self.command(["report", self.founder, "mta/1", [roles.FEATURE]])
+            again()
+            return
 
         def told(result: list[Any] | None) -> None:
             if result is None or result[0] != 0:
@@ -190,7 +202,8 @@ class Residents:
                 self._begin(host)
 
         token = f"t-{host.name}"
-        self.submit(process, ["invite", token, b"k" * 32, f"mx-{host.name}", 3600, []], told, 2.0)
+        verb = roles.invitation_verb(host.name in self._observers)
+        self.submit(process, [verb, token, b"k" * 32, f"mx-{host.name}", 3600, []], told, 2.0)
 
     def _begin(self, host: Resident) -> None:
         """Over a stranger's connection; the same request again is answered as before."""
@@ -219,7 +232,7 @@ class Residents:
 
     def _let_in(self, host: Resident, number: int) -> None:
         """Its bundle, once it is minted; the generation may also be given up."""
-        view = self._view()
+        view = self.view()
         if self.destroying:
             self._joining.discard(host.name)
         elif view is not None and view.active is not None:
@@ -249,16 +262,23 @@ class Residents:
 
     def remove(self) -> None:
         """Take a member out, be it up, down or the leader."""
-        view = self._view()
+        view = self.view()
         if view is not None and len(view.live()) > 1:
             victim = self._world.random.choice(sorted(view.live()))
             if self._world.chance(0.3):
                 self.all[victim].process.crash(self._world.random.uniform(0.5, 5.0))
             self.command(["leaving", victim])
 
+    def change_role(self) -> None:
+        """Make a voter an observer or an observer a voter, be it up, down or the leader. Or take such a change back."""
+        view = self.view()
+        if view is not None and view.live():
+            name = self._world.random.choice(sorted(view.live()))
+            self.command(["role", name, "voter" if name in {*view.observers(), view.demoting} else "observer"])
+
     def destroy(self) -> None:
         """Dismantle the cluster."""
-        view, process = self._view(), self._somebody()
+        view, process = self.view(), self._somebody()
         if view is not None and process is not None:
 
             def told(result: list[Any] | None) -> None:
@@ -274,6 +294,10 @@ class Residents:
         """The history's tables, after an entry with a command of this machine."""
         shut_out = {name for name, member in ClusterTables(tables).members().items() if member.role == "removed"}
         self.check(not shut_out & voters, f"{sorted(shut_out & voters)} are shut out, and vote")
+        for text in observers.violations(ClusterTables(tables), voters):
+            self.check(False, text)
+        if (coming := ClusterTables(tables).pending()) is not None and coming.root:
+            self.certified |= {(coming.number, name): request for name, request in coming.requests.items()}
         chain = ClusterTables(tables).links()
         for before, link in pairwise(chain[self._checked :]):
             signed = [each for each in link.endorsements if each in before.content().voters]
@@ -289,7 +313,7 @@ class Residents:
             return f"{[each.name for each in here]} are not dismantled" if here else ""
         if self._joining:
             return f"{sorted(self._joining)} have not joined"
-        view = self._view()
+        view = self.view()
         if view is None or view.active is None or view.head is None:
             return "there is no record"
         live = view.live()
@@ -308,9 +332,12 @@ class Residents:
             default=None,
         )
         voters = replica.journal.voters() if replica is not None else frozenset[str]()
-        if not set(live) == voters == set(view.head.content().voters):
-            return (
-                f"members are {sorted(live)}, voters {sorted(voters)}, the chain's {sorted(view.head.content().voters)}"
-            )
-        asleep = [each.name for each in live.values() if each.asleep_since or each.role != "voter"]
+        voting = live.keys() - view.observers()
+        if not voting == voters == set(view.head.content().voters):
+            named = sorted(view.head.content().voters)
+            return f"{sorted(voting)} are to vote, voters are {sorted(voters)}, the chain's {named}"
+        for name in view.observers():
+            if view.standing.get(name) != self.all[name].unused_spare():
+                return f"{name} has no standing request for a new key"
+        asleep = [each.name for each in live.values() if each.asleep_since or each.role == "learner"]
         return f"{asleep} do not vote" if asleep else ""

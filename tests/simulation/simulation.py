@@ -11,7 +11,7 @@ from typing import Final
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.node.planned_stop import STOP_RULES
 from raftcluster.notifications import machine as notifications_machine
-from tests.simulation import clones, damage, rollbacks
+from tests.simulation import clones, damage, observers, rollbacks
 from tests.simulation.checker import Checker
 from tests.simulation.faults import Faults
 from tests.simulation.network import Network
@@ -67,7 +67,7 @@ class Simulation:
         self.checker = Checker(
             self.world, self.processes, founders, machines(self.options), ring, compare, NOTIFICATIONS
         )
-        guards = [each for each in disabled if each not in DATE_CHECKS and each not in STOP_RULES]
+        guards = [each for each in disabled if each not in {*DATE_CHECKS, *STOP_RULES, *observers.MECHANISMS}]
         for name in names:
             self.processes[name] = Process(name, founders, self.world, self.options, self.checker, guards)
         self.network = Network(self.world, self.options, self.processes)
@@ -108,12 +108,18 @@ class Simulation:
                 for _ in range(self.options.spares):
                     self.residents.admit()
                 self._until_healthy(list(self.processes))
+            if self.options.observers:
+                for _ in range(self.options.spares - world.random.randint(0, 1)):
+                    self.residents.admit()
+                world.run(world.time + 3.0, self._failed)
         self.workload.begin()
         self.faults.begin()
         if self.options.lasting:
             Progress(world, self.processes, self.faults.harmed, self.workload, self.checker).begin()
         world.run(world.time + self.options.seconds, self._failed)
         healed = self.heal()
+        if self.residents is not None and self.options.observers and not self.options.destroyed and not self._failed():
+            observers.renew_without_observers(world, self.residents, lambda: self._until_healthy(list(self.processes)))
         if not self._failed():
             self.workload.finish()
         if not self._failed():
@@ -203,4 +209,5 @@ def simulate(
     if profile in LIGHT:
         world = World(f"{profile}/{seed}", story)
         return Outcome(profile, seed, LIGHT[profile](profile, world, disabled), world.counts, world.fingerprint)
-    return Simulation(profile, seed, disabled=disabled, story=story).run()
+    with observers.without(disabled):
+        return Simulation(profile, seed, disabled=disabled, story=story).run()

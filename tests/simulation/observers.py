@@ -1,0 +1,120 @@
+"""What the profile `observers` adds to `residents`: rules about observers, a trial without them, and their mutations.
+
+* No observer is a voter of the engine or of the chain, or endorses anything.
+* While a voter is made an observer, a majority that can decide can also endorse.
+* While all observers are down or frozen, certificates are renewed before any deadline, and no voter feels isolated.
+* The observers then return without a further generation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+from unittest.mock import patch
+
+from raftcluster.membership import decisions, generations, promotion, roles
+from raftcluster.membership.actions import Action, NodeState
+from raftcluster.membership.manifests import majority
+from raftcluster.membership.tables import ClusterTables, ClusterView
+from tests.simulation.world import World
+
+if TYPE_CHECKING:
+    from tests.simulation.residents import Residents
+
+RENEWAL_SECONDS: Final = 30.0
+"""A renewal is waited for this long, which is more than all its deadlines together."""
+_promote: Final = promotion.decide
+
+
+def _promote_anybody(view: ClusterView, local: NodeState) -> list[Action]:
+    return _promote(replace(view, demoting=""), local)
+
+
+MECHANISMS: Final[dict[str, Callable[[], AbstractContextManager[object]]]] = {
+    "unawaited": lambda: patch.object(
+        ClusterView, "awaited", lambda view: set(view.pending.members if view.pending else ())
+    ),
+    "standing": lambda: patch.object(generations, "standing_requests", lambda tables, time: {}),
+    "uncounted": lambda: patch.object(
+        decisions, "has_majority", lambda view, known, linked: len(linked) >= majority(len(known))
+    ),
+    "chain_first": lambda: patch.object(roles, "is_chain_first", lambda named, node_id: False),
+    "unpromoted": lambda: patch.object(promotion, "decide", _promote_anybody),
+}
+"""Maps each mechanism to a function that switches it off: generations do not wait for observers, they have standing
+requests, they do not count for isolation, an even chain loses a voter first, and a demoted member is not promoted.
+"""
+
+
+@contextmanager
+def without(disabled: Collection[str]) -> Iterator[None]:
+    """Switch off those of `disabled` that are `MECHANISMS`."""
+    with ExitStack() as stack:
+        for name in MECHANISMS.keys() & set(disabled):
+            stack.enter_context(MECHANISMS[name]())
+        yield
+
+
+def violations(tables: ClusterTables, voters: frozenset[str]) -> Iterator[str]:
+    """Yield what is wrong with these committed tables and voters of the engine."""
+    named = set(tables.chain_voters())
+    coming = tables.pending()
+    if counted := tables.observers() & {*voters, *named, *(coming.endorsements if coming else ())}:
+        yield f"{sorted(counted)} are observers, and count for a majority"
+    demoted = tables.demoting()
+    is_ahead = demoted in named and voters == named - {demoted} and len(named) % 2 == 0
+    if is_ahead and not tables.check_member(demoted).asleep_since:
+        yield f"without {demoted} a majority of {sorted(voters)} can decide, and cannot endorse"
+
+
+def renew_without_observers(world: World, residents: Residents, on_returned: Callable[[], None]) -> None:
+    """In a healthy cluster, stop all observers, renew the certificates, and let the observers return.
+
+    `on_returned` runs the world until the cluster is healthy again.
+    """
+    view = residents.view()
+    assert view is not None
+    away = [residents.all[name].process for name in sorted(view.observers())]
+    if not away:
+        return
+    for process in away:
+        if world.chance(0.5):
+            process.crash()
+        else:
+            process.paused_until = float("inf")
+    asked = residents.all[min(view.live().keys() - view.observers())]
+    for _ in range(world.random.choice((1, 1, 2))):
+        number = asked.view().newest + 1
+        residents.submit(asked.process, ["rotate", "x", [], True], lambda result: None, RENEWAL_SECONDS)
+        end = world.time + RENEWAL_SECONDS
+        while not _is_in_force(asked.view(), number) and world.time < end:
+            world.run(world.time + 0.25, lambda: False)
+        residents.check(_was_prompt(asked.view(), number), f"generation {number} waits for observers")
+    while asked.is_isolated and world.time < end:
+        world.run(world.time + 0.25, lambda: False)
+    residents.check(not asked.is_isolated, f"{asked.name} feels isolated without the observers")
+    world.counts["renewals without observers"] += 1
+    for process in away:
+        process.paused_until = 0.0
+        process.start()
+        process.wake()
+    on_returned()
+    residents.check(asked.view().newest == number, "the return of observers has needed a generation")
+
+
+def _was_prompt(view: ClusterView, number: int) -> bool:
+    """Return whether this generation is in force, and none of its phases has lasted until its deadline."""
+    active = view.active
+    return (
+        active is not None
+        and active.number == number
+        and active.minted - active.begun < generations.COLLECT_MS
+        and active.switching - active.minted < generations.TRUST_MS
+        and active.retired - active.switching < generations.RETIRE_MS
+    )
+
+
+def _is_in_force(view: ClusterView, number: int) -> bool:
+    return view.active is not None and view.active.number >= number
