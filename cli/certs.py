@@ -15,6 +15,7 @@ from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.cluster import node_options, realm_option, show_joined
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
+from raftcluster.cli.members import observer_option
 from raftcluster.errors import NotRunning, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
@@ -115,11 +116,12 @@ def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, rea
 @certs.command()
 @click.option("--request", "file", required=True, type=click.File("rb"), help="File written by `request`.")
 @folder_argument
+@observer_option
 @reason_option
-def export(file: BinaryIO, folder: Path, reason: str) -> None:
+def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
     """Join by files, step 2: on a member, admit the host. Its certificates are written to DIR; copy DIR to the host."""
     content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
-    bundle = control().certs.export(content, reason=reason, author=author())
+    bundle = control().certs.export(content, observer=observer, reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)
     output.result(
         {"folder": str(folder), "generation": bundle["generation"]},

@@ -18,11 +18,15 @@ from raftcluster.cli.common import (
     reason_option,
 )
 
+observer_option = click.option(
+    "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
+)
+
 
 @click.command(cls=Command)
 @click.argument("name")
 @invitation_options
-@click.option("--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes.")
+@observer_option
 @reason_option
 def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
     """Create a token with which the host NAME can join once. Only the token goes to standard output; keep it secret."""

@@ -2,7 +2,7 @@
 
 Begin with `machine`, whose text has the rules of the replicated state, then read `decisions`, which compares that state
 with a node's own, and `reconciler`, which performs the resulting actions. Each change has its place:
-`joining/`, `promotion`, `removal`, `address_change`, `generations`, `destruction`. `api` and `certs` are for
+`joining/`, `promotion`, `roles`, `removal`, `address_change`, `generations`, `destruction`. `api` and `certs` are for
 operators and embedding programs.
 
 Rules that bind:

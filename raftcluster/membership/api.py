@@ -334,7 +334,7 @@ class Members:
             Rejected: Too few of the other voters are up (code `would-lose-quorum` or `no-quorum`), too few are left to
                 endorse the change (`endorsement-needed`), it is the last voter (`last-voter`), the observer that is to
                 vote is down (`member-down`), the cluster has as many members in that role as it may have (`full`),
-                another member is being removed or made an observer (`change-under-way`), certificates are being renewed
+                another member is being removed or changes its role (`change-under-way`), certificates are being renewed
                 all the while (`generation-under-way`), or a member does not support observers (`feature-missing`).
             Unavailable: The change is not done within `deadline`. It is decided then, and the leader goes on with it.
                 Asking for the former role takes it back.

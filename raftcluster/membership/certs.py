@@ -23,7 +23,7 @@ from raftcluster.internal.aio import twin
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
-from raftcluster.membership import manifest_chain
+from raftcluster.membership import manifest_chain, roles
 from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.decisions import renewal_reason
@@ -250,13 +250,14 @@ class Certs:
 
     averify = twin(verify)
 
-    def export(self, request: Value, *, reason: str = "", author: str = "") -> dict[str, Value]:
+    def export(self, request: Value, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
         """Admit a host that has written a request with `request_certificate`.
 
         No token is needed, because the caller may invite hosts anyway. Repeating a request is safe.
 
         Args:
             request: The bytes of the request file.
+            observer: If true, the host joins as an observer, which has all data and never votes.
 
         Returns:
             The bundle for `write_bundle`. It is of use only to the host that holds the request's private key.
@@ -289,9 +290,11 @@ class Certs:
         known = view.live().get(joiner.node_id)
         if known is not None and pin in known.pins:  # a repeated request
             return self._admission.bundle(joiner.node_id, known.generation, [pin]).message()
+        if observer:
+            Members(self._host, features=[roles.FEATURE]).enable_feature(roles.FEATURE)
         token = Token.new(view.active.root)
         sources = [joiner.host] if is_address(joiner.host) else []  # Each member resolves a name itself.
-        command = ["invite", token.id, token.public_key(), joiner.name, EXPORT_SECONDS, sources]
+        command = [roles.invitation_verb(observer), token.id, token.public_key(), joiner.name, EXPORT_SECONDS, sources]
         administer(self._host, command, author, reason)
         command = ["begin", str(uuid.uuid4()), joiner.joiner(token.id)]
         number = self._admission.begin(attributed(command, author, self._host.name, reason))

@@ -7,7 +7,7 @@ the engine does. It gets one voter at a time, and the next one when the chain ha
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from raftcluster.codec import Value
@@ -34,13 +34,17 @@ def wanted_voters(known: Mapping[str, bytes], live: Iterable[Member], candidate:
     return dict(sorted({**new, **known}.items()))
 
 
+def is_chain_behind(view: ClusterView, voters: Collection[str]) -> bool:
+    """Return True if one of these voters of the engine is awake, and the chain does not name it yet."""
+    known = {} if view.head is None else view.head.content().voters
+    return any(each.node_id in {*voters} - {*known} and not each.asleep_since for each in view.live().values())
+
+
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
     """The leader's next actions for learners. Called while no change of the engine's voters is uncommitted."""
     coming = view.pending
     known = {} if view.head is None else view.head.content().voters
-    is_behind = any(
-        each.node_id in {*local.voters} - {*known} and not each.asleep_since for each in view.live().values()
-    )
+    is_behind = is_chain_behind(view, local.voters)
     if view.demoting in known and view.demoting not in local.voters:
         is_behind = True
     actions: list[Action] = []
@@ -60,7 +64,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
             if len(known) % 2 or node_id in known:
                 actions.append(AddVoter(node_id))
                 is_behind = True
-            elif coming is None and view.amendment is None:
+            elif coming is None and view.amendment is None and not view.demoting:
                 actions.append(ProposeAmendment(node_id))
     return actions
 
@@ -82,8 +86,10 @@ def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) -> Value:
     """Begin an amendment. Returns its number, or None when the chain names the right voters."""
     known = tables.chain_voters()
-    if candidate and (candidate in tables.observers() or candidate == tables.demoting()):
-        raise rejected("out-of-order", f"{candidate} is not to vote", subject=candidate)
+    if candidate and (candidate in tables.observers() or tables.demoting()):
+        raise rejected(
+            "out-of-order", f"{candidate} is an observer, or waits until a voter has become one", subject=candidate
+        )
     if candidate and len(known) % 2:
         raise rejected("out-of-order", f"{candidate} must vote before the chain of {len(known)} voters names it")
     wanted = wanted_voters(known, tables.live_members(), candidate)

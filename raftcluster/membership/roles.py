@@ -27,11 +27,11 @@ from typing import Final
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
+from raftcluster.membership import promotion
 from raftcluster.membership.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.generations import busy, endorsement_needed
 from raftcluster.membership.manifests import is_endorsed
 from raftcluster.membership.member_commands import store_invitation
-from raftcluster.membership.promotion import start_amendment
 from raftcluster.membership.records import Member, rejected
 from raftcluster.membership.removal import DOWN_REMEDY, Quorum, change_under_way
 from raftcluster.membership.tables import (
@@ -127,6 +127,15 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
     if not any(each.role == "voter" for each in tables.live_members() if each.node_id != member.node_id):
         raise _last_voter(member)
     _check_no_generation(tables)
+    for each in tables.live_members():
+        if each.role == "learner" and each.node_id in tables.chain_voters() and each.node_id != member.node_id:
+            # The smaller chain would need the endorsement of a member that the engine does without.
+            raise rejected(
+                "change-under-way",
+                f"{each.name} is about to become a voter: one change of members at a time",
+                subject=each.name,
+                remedy="try again when it votes, or remove it; see `raftcluster members`",
+            )
     tables.check_room_for_observer(member.name)
     _chain_without(tables, member.node_id)
     tables.put_member(replace(member, role="learner"))
@@ -162,7 +171,7 @@ def _amend_without(tables: WritableClusterTables, time: int, node_id: str) -> Va
     _check_demoting(tables, node_id)
     if node_id not in tables.chain_voters() or tables.amendment() is not None:
         return None
-    return start_amendment(tables, f"demote {node_id}", _chain_without(tables, node_id))
+    return promotion.start_amendment(tables, f"demote {node_id}", _chain_without(tables, node_id))
 
 
 def _demoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
@@ -214,6 +223,8 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     if not node_id or view.head is None:
         return []
     named = view.head.content().voters
+    if promotion.is_chain_behind(view, set(local.voters) - {node_id}):
+        return []
     if node_id in local.voters and not is_chain_first(named, node_id):
         return [RemoveVoter(node_id)]
     if view.pending is not None or view.amendment is not None:

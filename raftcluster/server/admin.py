@@ -227,8 +227,8 @@ class RemoteCerts(ApiPart):
         """Check the node's certificate files; `problems` lists the faults."""
 
     @CALLS.declared("certs.export")
-    def export(self, request: bytes, *, reason: str = "", author: str = "") -> Value:
-        """Admit the host with this request file. Returns the bundle for it."""
+    def export(self, request: bytes, *, observer: bool = False, reason: str = "", author: str = "") -> Value:
+        """Admit the host with this request file, as a voter or an observer. Returns the bundle for it."""
 
 
 class RemoteTeardown(ApiPart):

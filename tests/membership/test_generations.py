@@ -126,3 +126,42 @@ def test_an_adversary_with_everything(seed: int) -> None:
         for _ in range(world.random.randint(0, 400)):
             world.round(0.05)
     world.run(0.02)
+
+
+def with_observers(seed: int, voters: int, observers: int) -> World:
+    world = grown(seed, voters)
+    for number in range(voters + 1, voters + observers + 1):
+        world.admit(f"n{number}", 0.0, observer=True)
+    return world
+
+
+@pytest.mark.parametrize("phase", PHASES)
+def test_observers_that_stop_in_a_phase_hold_up_nothing_and_return_without_a_generation(phase: str) -> None:
+    """Time stands still, so no deadline helps. The observers are the majority of the members."""
+    world = with_observers(PHASES.index(phase), 2, 3)
+    world.log.apply("rotate", "x", [], True)
+    world.until(phase)
+    for node in ("n3", "n4", "n5"):
+        world.stop(node)
+    world.until("active", 0.05)
+    for _ in range(2):
+        number = world.log.apply("rotate", "x", [], True)
+        world.until("active", 0.05)
+    assert {each.node_id for each in world.log.view.live().values() if each.asleep_since} == {"n3", "n4", "n5"}
+    for node in ("n3", "n4", "n5"):
+        world.start(node)
+    world.run(0.05)
+    assert world.log.view.newest == number
+    assert world.log.view.observers() == {"n3", "n4", "n5"}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_roles_change_while_nodes_crash(seed: int) -> None:
+    world = with_observers(seed, 3, 1)
+    for node, role in (("n1", "observer"), ("n4", "voter"), ("n1", "voter"), ("n2", "observer")):
+        world.log.apply("role", node, role)
+        world.run(0.1)
+        assert world.log.view.members[node].role == role
+        world.log.apply("rotate", "x", [], True)
+        world.run(0.1)
+    assert world.voters == {"n1", "n3", "n4"}

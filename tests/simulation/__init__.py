@@ -25,6 +25,7 @@ releasing      to whom held messages are handed out
 requests       what clients ask of those four
 resident       a node's part of the cluster's record, as the product's reconciler decides it
 residents      all of them, and the administrator who lets in, removes and destroys; dates of certificates
+observers      what holds for observers, a renewal without them, and their mechanisms to switch off
 simulation     one run: trouble, then healing, then the final checks
 light_cluster  a light cluster for faults that Raft does not survive by itself
 rollbacks      any subset of the nodes is put back to an earlier disk

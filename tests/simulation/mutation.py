@@ -41,6 +41,15 @@ PROFILES: Final = {
 }
 """guard -> a profile that misses it within the first `SEEDS` seeds; most do at once."""
 
+OBSERVER_SEEDS: Final = {
+    "unawaited": (0, "waits for observers"),
+    "standing": (0, "the return of observers has needed a generation"),
+    "uncounted": (2, "feels isolated without the observers"),
+    "chain_first": (2, "can decide, and cannot endorse"),
+    "unpromoted": (0, "are to vote"),
+}
+"""Maps each of `observers.MECHANISMS` to a seed of the profile `observers`, and the violation that shows without it."""
+
 SEEDS: Final = 50
 
 Schedule = Callable[[list[str]], bool]
@@ -328,6 +337,10 @@ def killed_by(guard: str) -> str | None:
     schedule = SCHEDULES.get(guard)
     if schedule is not None:
         return f"schedule {schedule.__name__}" if schedule([guard]) and not schedule([]) else None
+    if guard in OBSERVER_SEEDS:
+        seed, expected = OBSERVER_SEEDS[guard]
+        found = [each for each in simulate("observers", seed, [guard]).violations if expected in each]
+        return f"--profile observers --seed {seed} --without {guard}: {found[0]}" if found else None
     for seed in range(SEEDS if guard in PROFILES else 0):
         violations = simulate(PROFILES[guard], seed, [guard]).violations
         if violations:

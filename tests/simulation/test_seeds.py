@@ -14,6 +14,7 @@ SEEDS = {
         306532,
     ),
     "a generation was minted before its minter heard that a learner votes": ("members", 302760),
+    "a voter was demoted while the chain named a learner that did not vote yet": ("observers", 48),
     "a simulated link outlived the root of its certificate": ("renewal", 235),
     "a leader had three voters campaign that asked for the leadership at once": ("half_broken", 1541),
     **{

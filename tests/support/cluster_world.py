@@ -27,6 +27,7 @@ from raftcluster.membership.actions import (
     Renew,
     RequestCertificate,
     RequestReadmission,
+    RequestStanding,
     StoreGeneration,
     TransferLeadership,
     TrustGeneration,
@@ -37,6 +38,7 @@ from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.manifests import link_digest
 from raftcluster.membership.reconciler import OVERTAKEN
 from raftcluster.membership.records import SCHEMA
+from raftcluster.membership.roles import invitation_verb
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from tests.support.cluster_log import Log, Rows, genesis, key, minting, pin, vouch
 
@@ -45,9 +47,9 @@ ROUND_MS = 40
 """How far cluster time goes in a round, when it goes."""
 
 
-def join(log: Log, node: str) -> Log:
+def join(log: Log, node: str, *, observer: bool = False) -> Log:
     """Invite the node, and begin the generation that lets it in."""
-    log.apply("invite", f"t-{node}", b"k" * 32, f"mx{node[1:]}", 3600, [])
+    log.apply(invitation_verb(observer), f"t-{node}", b"k" * 32, f"mx{node[1:]}", 3600, [])
     csr = b"csr-" + node.encode()
     address = (f"192.0.2.{node[1:]}", 9777)
     who = [node, f"mx{node[1:]}", *address, "mta/1", SCHEMA, "standalone", f"t-{node}", csr.ljust(32), csr]
@@ -92,6 +94,7 @@ class Node:
         self.endorsed: dict[int, bytes] = {}
         self.presented, self.revision = 0, 0
         self.trusted: tuple[int, ...] = ()
+        self.spare = b""
         self.awaiting = 0
         self.asked: set[int] = set()  # generations that it was let into with the key of its way back: durable
         self.applied = 0
@@ -153,11 +156,14 @@ class Node:
 
     def local(self, leader: bool) -> NodeState:
         voters = self.world.voters if leader else ()
-        alone = len(self.world.nodes) > 1 and not self.links
+        observers = self.world.log.view.observers()
+        alone = (
+            len({each.id for each in self.world.nodes} - observers - {self.id}) > 0 and self.links.keys() <= observers
+        )
         return NodeState(
             self.id, leader, self.revision, self.requests, self.stored, self.on_disk, self.presented, self.trusted,
             self.links, rooted=self.rooted, isolated_s=READMISSION_SECONDS if alone else 0.0, voters=voters,
-            caught_up=set(self.links) if leader else (),
+            caught_up=set(self.links) if leader else (), spare=self.spare,
         )  # fmt: skip
 
     def perform(self, action: Action, view: ClusterView) -> Iterator[None]:
@@ -168,6 +174,10 @@ class Node:
                     self.on_disk.add(number)
                 yield
                 self.propose("csr", number, self.id, self.requests[number])
+            case RequestStanding():
+                self.spare = self.spare or f"spare-{self.id}-{self.world.random.random()}".encode()
+                yield
+                self.propose("standing", self.id, view.newest, self.spare)
             case Mint():
                 yield
                 self.propose(*minting(view))
@@ -175,7 +185,8 @@ class Node:
                 self.rooted.add(number)
                 self.on_disk.add(number)
                 if certificate is not None:
-                    del self.requests[number]
+                    self.requests.pop(number, None)
+                    self.spare = b""
                     self.stored.add(number)
             case TrustGeneration():
                 assert view.pending is not None
@@ -239,6 +250,8 @@ class Node:
             return
         held = [each for each in (view.active, view.pending) if each is not None and each.root]
         has = {*self.stored, *self.requests, *self.asked}
+        if self.id in view.standing:
+            has.update(each.number for each in held)
         found = [each for each in held if self.id in each.certificates and each.number in has]
         if found:
             yield
@@ -305,15 +318,28 @@ class World:
     def check(self) -> None:
         """Assert that the chain obeys its rules and, while nobody is left behind, that any two members can link.
 
-        Two members can link if each trusts what the other presents, and has its pin.
+        Two members can link if each trusts what the other presents, and has its pin. Observers may be left behind at
+        any time, but they count for no majority, and each generation has a certificate for their standing requests.
         """
         self.check_chain()
+        self.check_observers()
         if self.time:
             return
-        for one in self.nodes:
-            for other in self.nodes:
+        awaited = [each for each in self.nodes if each.id not in self.log.view.observers()]
+        for one in awaited:
+            for other in awaited:
                 assert one is other or one.presented in other.trusted, (one.id, one.presented, other.id, other.trusted)
             assert pin(one.presented, one.id) in self.log.view.members[one.id].pins
+
+    def check_observers(self) -> None:
+        """No observer votes or endorses, and none with a standing request is left out of a generation."""
+        view = self.log.view
+        if observers := view.observers():
+            assert observers.isdisjoint(self.voters)
+            assert observers.isdisjoint(self.log.head().voters)
+            if view.pending is not None:
+                assert observers.isdisjoint(view.pending.endorsements)
+                assert observers & view.standing.keys() <= view.pending.requests.keys()
 
     def check_chain(self) -> None:
         """Each link follows the one before and is endorsed by a majority of its voters."""
@@ -380,12 +406,13 @@ class World:
         """Whether nothing is left to do anywhere."""
         view = self.log.view
         members = [each for each in self.nodes if each.id in view.live()]
+        voting = {each.id for each in members} - view.observers()
         return view.pending is None and view.active is not None and view.head is not None and all(
             each.up and each.applied == len(self.log.commands) and each.on_disk == {view.active.number}
             and not each.requests and each.trusted == (view.active.number,) for each in members
-        ) and {each.id for each in members} == self.voters == set(view.head.content().voters) and not any(
+        ) and voting == self.voters == set(view.head.content().voters) and not any(
             member.asleep_since or member.role == "learner" for member in view.live().values()
-        )  # fmt: skip
+        ) and all(view.standing.get(each) == self.node(each).spare for each in view.observers())  # fmt: skip
 
     def run(self, crash: float, rounds: int = 20_000) -> None:
         """Until all is settled."""
@@ -418,9 +445,9 @@ class World:
         """It is up again, with what its disk has."""
         self.node(node).up = True
 
-    def admit(self, node: str, crash: float) -> None:
+    def admit(self, node: str, crash: float, *, observer: bool = False) -> None:
         """A joiner: its bundle holds what its disk has when it starts."""
-        join(self.log, node)
+        join(self.log, node, observer=observer)
         while not (self.log.view.pending and self.log.view.pending.root):
             self.round(crash)
         number, active = self.log.pending().number, self.log.view.active
@@ -434,7 +461,7 @@ class World:
 
     def finish(self, number: int) -> None:
         """Until every node there is trusts the generation: only then can the joiner link with all."""
-        while not all(number in each.trusted for each in self.nodes if each.up):
+        while not all(number in each.trusted for each in self.nodes if each.up and each.id in self.voters):
             for each in self.nodes:
                 for _ in each.step():
                     self.check()

@@ -79,7 +79,7 @@ class Survivor:
     port: int
     """The port of the member's advertised address."""
     role: str
-    """The member's role in the former cluster, which is `voter` or `learner`."""
+    """The member's role in the former cluster, which is `voter`, `learner` or `observer`."""
     here: bool
     """Whether the member is this node. All others have to join the new cluster."""
     answers: bool
@@ -115,7 +115,7 @@ class Preview:
     uncertain: int
     """The number of entries after `commit_index`. They are kept, whether or not a majority had them."""
     voter: bool
-    """Whether this node is a voter. If it is a learner, its state may be behind."""
+    """Whether this node is a voter. If it is a learner or an observer, its state may be behind."""
     voters: list[str]
     """The names of the former cluster's voters."""
     quorum: int

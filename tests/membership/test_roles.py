@@ -1,0 +1,167 @@
+"""The rules for observers and for changes of role, in the state machine alone."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.errors import Rejected
+from raftcluster.internal import limits
+from raftcluster.membership import decisions, roles
+from raftcluster.membership.generations import ASLEEP_MS
+from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.removal import Quorum
+from tests.support.cluster_log import Log, pin
+from tests.support.cluster_world import join, joined_by, three
+
+
+def complete(log: Log) -> None:
+    """Put the pending generation in force, without a word from any observer."""
+    number = log.pending().number
+    awaited = sorted(log.view.awaited())
+    for each in awaited:
+        log.apply("csr", number, each, each.encode())
+    log.mint()
+    log.trust(*awaited)
+    log.switch(*awaited)
+    log.apply("retire", number)
+
+
+def renew(log: Log) -> int:
+    number = log.apply("rotate", "x", [], True)
+    complete(log)
+    return int(number)
+
+
+def observed() -> Log:
+    """Return three voters with the observer n4."""
+    log = join(three(), "n4", observer=True)
+    complete(log)
+    return log
+
+
+def test_voters_and_observers_have_limits_of_their_own() -> None:
+    log = joined_by()
+    for number in range(100, 100 + limits.OBSERVERS):
+        join(log, f"n{number}", observer=True)
+    for number in range(2, limits.VOTERS + 1):
+        join(log, f"n{number}")
+    complete(log)
+    assert len(log.view.live()) == limits.MEMBERS
+    with pytest.raises(Rejected, match="at most 41 observers"):
+        join(log, "n200", observer=True)
+    with pytest.raises(Rejected, match="at most 9 members"):
+        join(log, "n10")
+    assert log.refused("role", "n100", "voter") == "full"
+    assert log.refused("role", "n2", "observer") == "full"
+    for (table, key), row in log.rows.rows.items():
+        ClusterMachine().inspect(table, key, row)
+
+
+def test_an_observer_is_neither_promoted_nor_named_and_endorses_nothing() -> None:
+    log = observed()
+    assert log.refused("promoted", "n4") == "out-of-order"
+    assert log.refused("amend", "x", "n4") == "out-of-order"
+    number = log.apply("rotate", "x", [], True)
+    for each in ("n1", "n2", "n3"):
+        log.apply("csr", number, each, each.encode())
+    log.mint()
+    assert log.refused("trusted", number, "n4", [b"key", b"signature"]) == "no-voter"
+
+
+def test_a_change_of_role_waits_for_other_changes() -> None:
+    log = observed()
+    log.apply("rotate", "x", [], True)
+    assert log.refused("role", "n4", "voter") == "generation-under-way"
+    assert log.refused("role", "n3", "observer") == "generation-under-way"
+    complete(log)
+    assert log.apply("role", "n3", "observer") is True
+    assert log.apply("role", "n3", "observer") is False
+    assert log.refused("role", "n2", "observer") == "change-under-way"
+    assert log.refused("leaving", "n2") == "change-under-way"
+    assert log.refused("demoted", "n3") == "out-of-order", "the chain still names it"
+    assert log.apply("role", "n3", "voter") is True
+    assert log.refused("amend-without", "n3") == "out-of-order", "the change was taken back"
+
+
+def test_no_voter_is_demoted_while_the_chain_names_a_learner() -> None:
+    log = join(joined_by("n2"), "n3")
+    complete(log)
+    log.amend("n3")
+    assert log.refused("role", "n1", "observer") == "change-under-way"
+    assert log.apply("role", "n3", "observer") is True
+
+
+def test_the_last_voter_keeps_its_role_and_a_role_must_exist() -> None:
+    assert joined_by().refused("role", "n1", "observer") == "last-voter"
+    assert joined_by().refused("role", "n1", "leader") == "bad-role"
+
+
+@pytest.mark.parametrize(
+    ("node", "role", "up", "code"),
+    [
+        ("n2", "observer", {"n1", "n2", "n4"}, "would-lose-quorum"),
+        ("n2", "observer", {"n1", "n4"}, "no-quorum"),
+        ("n4", "voter", {"n1", "n2", "n3"}, "member-down"),
+    ],
+)
+def test_a_change_is_refused_while_too_few_are_up(node: str, role: str, up: set[str], code: str) -> None:
+    view = observed().view
+    with pytest.raises(Rejected) as caught:
+        roles.check_change(view, Quorum(frozenset({"n1", "n2", "n3"}), frozenset(up)), view.members[node], role)
+    assert caught.value.code == code
+
+
+def test_observers_do_not_count_for_isolation() -> None:
+    view = observed().view
+    assert decisions.has_majority(view, view.live(), ["n1", "n2"])
+    assert not decisions.has_majority(view, ["n1", "n2", "n4"], ["n1", "n4"])
+
+
+def test_a_standing_request_that_a_generation_has_overtaken_is_refused() -> None:
+    log = observed()
+    known = log.view.newest
+    log.apply("standing", "n4", known, b"second")
+    log.apply("rotate", "x", [], True)
+    assert log.refused("standing", "n4", known, b"first") == "out-of-order"
+    assert log.pending().requests == {"n4": b"second"}
+
+
+def test_a_late_awake_leaves_an_observer_the_key_that_it_presents() -> None:
+    log = observed()
+    active = renew(log)
+    number = log.apply("rotate", "x", [], True)
+    for each in ("n1", "n2", "n3"):
+        log.apply("csr", number, each, each.encode())
+    log.mint()
+    log.apply("awake", "n4")
+    assert log.view.members["n4"].pins == [pin(active, "n4"), pin(number, "n4")]
+
+
+def test_an_observer_that_was_excluded_returns_as_an_observer() -> None:
+    log = observed()
+    before = log.view.newest
+    log.apply("rotate", "x", ["n4"], True)
+    complete(log)
+    log.apply("return", "x", "n4", pin(before, "n4"), b"back")
+    assert log.pending().holders() == ["n1", "n2", "n3", "n4"]
+    complete(log)
+    assert log.view.members["n4"].role == "observer"
+    assert log.view.standing == {"n4": b"back"}
+
+
+def test_an_observer_that_has_slept_too_long_gets_no_more_certificates() -> None:
+    log = observed()
+    last = renew(log)
+    log.time += ASLEEP_MS + 1
+    renew(log)
+    assert log.view.members["n4"].generation == last
+    assert log.refused("return", "x", "n4", pin(last, "n4"), b"back") == "slept-too-long"
+
+
+def test_an_observer_holds_back_a_feature_until_it_is_removed() -> None:
+    log = observed()
+    for each in ("n1", "n2", "n3"):
+        log.apply("report", each, "mta/1", ["next"])
+    assert log.view.enabled == []
+    log.apply("removed", "n4")
+    assert log.view.enabled == ["next"]
