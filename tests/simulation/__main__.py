@@ -12,6 +12,8 @@
         Run many seeds in portions, and note the finished portions in DONE.txt.
     python -m tests.simulation --mutation
         Switch off each guard in turn, and show what fails without it.
+    python -m tests.simulation --mutation --profile observers
+        Do the same with the mechanisms for observers.
     python -m tests.simulation --kills 200
         Kill the leader 200 times while checks are counted.
     python -m tests.simulation --targets
@@ -180,21 +182,21 @@ def arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def mutate() -> int:
+def mutate(guards: Collection[str]) -> int:
     """The mutation score."""
     killed = 0
-    for guard in GUARDS:
+    for guard in guards:
         killer = killed_by(guard)
         killed += killer is not None
         print(f"{guard:18} {killer or 'SURVIVES: nothing fails without it'}", flush=True)
-    print(f"killed {killed} of {len(GUARDS)}")
-    return 0 if killed == len(GUARDS) else 1
+    print(f"killed {killed} of {len(guards)}")
+    return 0 if killed == len(guards) else 1
 
 
 def main() -> int:
     given = arguments()
     if given.mutation:
-        return mutate()
+        return mutate(observers.MECHANISMS if given.profile == "observers" else GUARDS)
     if given.targets:
         return targets.report()
     if given.kills:

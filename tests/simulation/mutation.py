@@ -338,9 +338,10 @@ def killed_by(guard: str) -> str | None:
     if schedule is not None:
         return f"schedule {schedule.__name__}" if schedule([guard]) and not schedule([]) else None
     if guard in OBSERVER_SEEDS:
-        seed, expected = OBSERVER_SEEDS[guard]
-        found = [each for each in simulate("observers", seed, [guard]).violations if expected in each]
-        return f"--profile observers --seed {seed} --without {guard}: {found[0]}" if found else None
+        first, expected = OBSERVER_SEEDS[guard]
+        for seed in range(first, first + SEEDS):  # A change of the engine's timing may move it to a later seed.
+            if found := [each for each in simulate("observers", seed, [guard]).violations if expected in each]:
+                return f"--profile observers --seed {seed} --without {guard}: {found[0]}"
     for seed in range(SEEDS if guard in PROFILES else 0):
         violations = simulate(PROFILES[guard], seed, [guard]).violations
         if violations:

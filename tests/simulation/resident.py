@@ -173,6 +173,8 @@ class Resident:
         """Compare, and act until something has to be waited for."""
         view = self.view()
         self._configure(view)
+        assert self.process.replica is not None
+        self.process.replica.engine.set_observers(view.observers())
         actions = decide(view, self._local(view))
         self._asks = any(isinstance(each, RequestReadmission) for each in actions)
         for action in actions:
