@@ -52,9 +52,8 @@ class Quorum:
         """True if a majority of the voters without this one is up."""
         return Quorum(self.voters - {node_id}, self.up).has_quorum()
 
-    def check_removal(self, node_id: str, names: Mapping[str, str]) -> None:
-        """Raise `Rejected` when the cluster has no quorum now, or would have none without this member."""
-        name = names.get(node_id, node_id)
+    def check_quorum(self, name: str, names: Mapping[str, str]) -> None:
+        """Raise `Rejected`, with the member `name` as its subject, when the cluster has no quorum now."""
         if not self.has_quorum():
             count = len(self.voters)
             needed = majority(len(self.voters))
@@ -65,6 +64,11 @@ class Quorum:
                 subject=name,
                 remedy="start them; if they are gone for good: raftcluster recover",
             )
+
+    def check_removal(self, node_id: str, names: Mapping[str, str]) -> None:
+        """Raise `Rejected` when the cluster has no quorum now, or would have none without this member."""
+        name = names.get(node_id, node_id)
+        self.check_quorum(name, names)
         rest = self.voters - {node_id}
         if not self.can_lose(node_id):
             raise rejected(

@@ -58,7 +58,9 @@ def invitation_verb(observer: bool) -> str:
 
 def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -> None:
     """Raise `Rejected` if too few members are up, as this node sees it, to give `member` this role."""
+    names = {each.node_id: each.name for each in view.members.values()}
     if role == "voter":
+        quorum.check_quorum(member.name, names)
         if member.role == "observer" and member.node_id not in quorum.up:
             raise rejected(
                 "member-down", f"{member.name} is down, and could not vote", subject=member.name, remedy="start it"
@@ -66,7 +68,6 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
         return
     if quorum.voters == {member.node_id}:
         raise _last_voter(member)
-    names = {each.node_id: each.name for each in view.members.values()}
     quorum.check_removal(member.node_id, names)
     named = view.head.content().voters if view.head is not None else {}
     if member.node_id in named and not is_endorsed(named, sorted(quorum.up)):
