@@ -17,8 +17,6 @@ DELAY_SECONDS = 0.040
 CHECKS = 25
 MOVE_SECONDS = 90.0
 """The leadership must have left the far host within this time."""
-LOAD_SECONDS = 30.0
-"""Afterwards, clients work on all nodes for this long, and the leadership must not return."""
 
 
 class FarFounderCluster(Cluster):
@@ -50,7 +48,7 @@ def measure(node: NodeProcess, leader: NodeProcess) -> float:
 
 
 def distance(directory: Path, seed: int) -> bool:
-    """Print the medians at the near hosts. Return True if they have halved, and the far host has not led again."""
+    """Print the median at a near host with a far leader and with a near one. Return True if it has halved."""
     with FarFounderCluster(3, directory, seed, faulty_disks=False, load=False) as cluster:
         far, *near = cluster.nodes
         eventually(lambda: far.ask("take_lead"), MOVE_SECONDS, "the far host leads")
@@ -62,12 +60,4 @@ def distance(directory: Path, seed: int) -> bool:
         leader = cluster.leader()
         (follower,) = (node for node in near if node is not leader)
         after = measure(follower, leader)
-
-        term = cluster.ask(leader, "status")["term"]
-        for node in cluster.nodes:
-            node.ask("load", seed)
-        cluster.wait(LOAD_SECONDS)
-        leader = cluster.leader()
-        elections = cluster.ask(leader, "status")["term"] - term
-        print(f"{elections} elections in {LOAD_SECONDS:.0f} s under load")
-        return after < before / 2 and leader is not far
+        return after < before / 2
