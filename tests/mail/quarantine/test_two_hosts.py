@@ -156,3 +156,21 @@ def test_neither_a_worker_nor_a_group_may_release_alone() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.release_alone")
     assert not call.workers
     assert not call.is_open_to("change")
+
+
+def test_a_release_is_recorded_after_the_recovery_that_the_refused_removal_names(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ident = hold(hosts)
+    path = hosts.folder / "mx1"
+    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    hosts.fail("mx2")
+    hosts.node("mx1").quarantine.release_alone(ident, 1)
+    eventually(lambda: not hosts.node("mx1").mesh.links(), what="the link has ended")
+    assert "raftcluster recover" in run(path, "members", "remove", "mx2").stderr
+    hosts.fail("mx1")
+    recovered = run(path, "recover", "--confirm", "mail")
+    assert recovered.returncode == 0, recovered.stderr
+    start_alone(hosts, "mx1")
+    eventually(lambda: acts(hosts, "mx1") == [("claimed", "ann"), ("delivered", "ann")], what="the act is recorded")
+    assert len(hosts.postfix.taken) == 1
