@@ -109,7 +109,7 @@ def init(
         progress(
             f"warning: a node has used port {listen[1]} of this host before, and this is a new cluster. "
             "To return to that node's cluster instead, empty the directory and join with the token of: "
-            f"raftcluster members replace {node} {node}"
+            f"raftcluster members replace {node} {node} (with only two voters: raftcluster recover, then invite)"
         )
     return cluster_id
 

@@ -559,7 +559,8 @@ def facts_of(view: ClusterView) -> ClusterFacts:
 
 def emptied_remedy(name: str) -> str:
     """The way back for a member that has lost its data directory."""
-    return f"if {name} has lost its data, run on a member: raftcluster members replace {name} {name}"
+    replace = f"raftcluster members replace {name} {name}"
+    return f"if {name} has lost its data, run on a member: {replace} (with only two voters: raftcluster recover)"
 
 
 def unfounded() -> Unavailable:

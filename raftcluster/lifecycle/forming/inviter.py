@@ -229,6 +229,8 @@ class Inviter(Background):
         voters = [each for each in view.live().values() if each.role == "voter" and not each.asleep_since]
         down = ", ".join(sorted(each.name for each in voters if each.node_id in self._unlinked_since))
         remedy = "start it, or remove it with raftcluster members remove"
+        if len(voters) == 2:  # One of two cannot be removed while it is down.
+            remedy = "start it; if it is gone for good: raftcluster recover"
         return (
             down and f"no host is added while a voter is down, and {self._host.name} has no link to {down} ({remedy})"
         )
