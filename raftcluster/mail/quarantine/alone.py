@@ -54,7 +54,7 @@ _PREFIX: Final = b"quarantine alone "
 _UNKNOWN: Final = "it is not known whether the mail server has accepted it: look into its log"
 
 
-class Note(NamedTuple):
+class ReleaseNote(NamedTuple):
     """One release without a quorum."""
 
     message: bytes
@@ -93,7 +93,7 @@ class AloneReleases(Background):
         self._ordinary: Counter[tuple[bytes, int]] = Counter()
         """Likewise for ordinary releases."""
         rows = [local.get(key) for key in local.keys(_PREFIX)] if local.begun else []
-        notes = [Note(*codec.unpack(row)) for row in rows if row is not None]
+        notes = [ReleaseNote(*codec.unpack(row)) for row in rows if row is not None]
         self._notes = {note.key: note for note in notes}
 
     def start(self) -> None:
@@ -102,7 +102,7 @@ class AloneReleases(Background):
             if self._notes and self._thread.ident is None:
                 super().start()
 
-    def unreported(self) -> list[Note]:
+    def unreported(self) -> list[ReleaseNote]:
         """Return the notes that the cluster does not know yet, the oldest first."""
         with self._lock:
             notes = [note for note in self._notes.values() if not note.is_reported]
@@ -167,7 +167,7 @@ class AloneReleases(Background):
 
     def deliver(self, ident: bytes, number: int, author: str, send: Callable[[], str]) -> None:
         """Write a note, call `send`, and add its answer to the note. Call this within `exclusive`."""
-        note = Note(ident, number, time.time_ns() // 1_000_000, author)
+        note = ReleaseNote(ident, number, time.time_ns() // 1_000_000, author)
         self._write(note)
         try:
             answer = send()
@@ -183,15 +183,15 @@ class AloneReleases(Background):
             with self._lock:
                 self._notes[note.key] = note
 
-    def _notes_of(self, recipient: tuple[bytes, int]) -> list[Note]:
+    def _notes_of(self, recipient: tuple[bytes, int]) -> list[ReleaseNote]:
         return [note for note in self._notes.values() if (note.message, note.number) == recipient]
 
-    def _write(self, note: Note) -> None:
+    def _write(self, note: ReleaseNote) -> None:
         self._local.put(note.key, codec.pack(list(note)))
         with self._lock:
             self._notes[note.key] = note
 
-    def _delete(self, note: Note) -> None:
+    def _delete(self, note: ReleaseNote) -> None:
         self._local.delete(note.key)
         with self._lock:
             del self._notes[note.key]
@@ -217,7 +217,7 @@ class AloneReleases(Background):
                     break
             self._wake.wait(pause)
 
-    def _settle(self, note: Note) -> None:
+    def _settle(self, note: ReleaseNote) -> None:
         """Report a note unless that is done, and delete it if its message has gone."""
         try:
             release = self._read(note)
@@ -236,7 +236,7 @@ class AloneReleases(Background):
             self._propose(["finish", note.message, note.number, self._claim(note, release), *outcome])
         self._write(note._replace(is_reported=True))
 
-    def _claim(self, note: Note, release: Release) -> int:
+    def _claim(self, note: ReleaseNote, release: Release) -> int:
         """Return the token of a claim under which the note can be reported."""
         if release.state == "claimed" and (release.node_id, release.author) == (self._host.id, note.author):
             return release.token  # An earlier attempt has made this claim.
@@ -254,7 +254,7 @@ class AloneReleases(Background):
         except Rejected as error:
             raise by_code(error, KINDS) from error
 
-    def _read(self, note: Note) -> Release:
+    def _read(self, note: ReleaseNote) -> Release:
         def read(tables: ReadTables, now: int) -> Release:
             return read_release(tables, read_message(tables, now, note.message), note.number)
 
