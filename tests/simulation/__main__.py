@@ -39,6 +39,7 @@ from typing import Final
 
 from raftcluster.consensus import rollback_detector, table_comparer
 from raftcluster.consensus.guard import GUARDS
+from raftcluster.node.planned_stop import STOP_RULES
 from tests.simulation import counting, observers, soak, targets
 from tests.simulation.faults import KINDS
 from tests.simulation.mutation import killed_by
@@ -168,7 +169,14 @@ def arguments() -> argparse.Namespace:
         default=[],
         metavar="GUARD",
         choices=sorted(
-            [*GUARDS, *rollback_detector.CHECKS, *table_comparer.CHECKS, *DATE_CHECKS, *observers.MECHANISMS]
+            [
+                *GUARDS,
+                *rollback_detector.CHECKS,
+                *table_comparer.CHECKS,
+                *DATE_CHECKS,
+                *observers.MECHANISMS,
+                *STOP_RULES,
+            ]
         ),
         help="guards to leave out",
     )

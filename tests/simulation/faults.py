@@ -10,7 +10,7 @@ from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.transport.certificates import LEAF_DAYS
 from tests.simulation.network import Network
 from tests.simulation.process import Process
-from tests.simulation.profiles import STOPS, Options
+from tests.simulation.profiles import FROZEN_STOP, STOPS, Options
 from tests.simulation.replacement import Replacement
 from tests.simulation.residents import Residents
 from tests.simulation.stops import Stops
@@ -93,7 +93,7 @@ class Faults:
             kind = self._world.random.choice(self._options.faults)
             self._world.counts["faults"] += 1
             self._world.tell("", f"-- {kind}")
-            if self.stops is not None and kind in STOPS:
+            if self.stops is not None and kind in (*STOPS, FROZEN_STOP):
                 self.stops.begin(kind)
             else:
                 getattr(self, "_" + kind.replace(" ", "_"))()

@@ -23,7 +23,8 @@ PARTITIONS: Final = (
 )
 CRASHES: Final = ("crash", "crash", "crash the leader", "strike")
 SLOWNESS: Final = ("slow", "pause", "slow processor")
-STOPS: Final = ("stop", "stop", "stop", "stop both", "stop in turn")
+STOPS: Final = ("stop", "stop", "stop", "stop both", "stop in turn", "stop at the return")
+FROZEN_STOP: Final = "stop beside a frozen host"
 
 
 HEALED_SECONDS: Final = 40.0
@@ -296,13 +297,15 @@ def _renewal(random: Random) -> Options:
 def _stops(random: Random) -> Options:
     """Two hosts, and sometimes three, are stopped in turn and at once. One of two gives up its vote before.
 
-    A third of the runs have no other fault. The others have crashes, broken links, full disks, renewals of the
-    certificates and removals too.
+    A third of the runs have no other fault, and in a few the other hosts stand still for longer than a stop may take.
+    The rest have crashes, broken links, full disks, renewals of the certificates and removals too.
     """
     options = replace(_members(random), dated=True, stops=True, operations_per_second=4.0, seconds=10.0, sweep=2.0)
     options = replace(options, spares=random.choice((1, 1, 1, 2)))
     if random.random() < 1 / 3:
         return replace(options, faults=STOPS, strikes=False, disks=("fast",), destroyed=False, timing=Timing())
+    if random.random() < 0.05:
+        return replace(options, faults=(FROZEN_STOP,), seconds=24.0, operations_per_second=1.0)
     faults = (
         *STOPS * 4,
         *PARTITIONS,

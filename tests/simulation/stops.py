@@ -17,10 +17,12 @@ from typing import Final
 from raftcluster.node.planned_stop import GIVE_UP_SECONDS, PlannedStop, StopOutcome
 from tests.simulation.checker import Checker
 from tests.simulation.process import Process
-from tests.simulation.profiles import STOPS
+from tests.simulation.profiles import FROZEN_STOP, STOPS
 from tests.simulation.world import World
 
 LOOK_SECONDS: Final = 0.02
+RETURN_SECONDS: Final = 3.0
+"""A process that is to be stopped again at its return is waited for this long."""
 LATE_SECONDS: Final = 8.0
 """A process that is slow or stands still may overrun the deadline of its stop by this long."""
 
@@ -43,16 +45,21 @@ class Stops:
         self._look()
 
     def begin(self, kind: str) -> None:
-        """Carry out one of `STOPS`."""
+        """Carry out one of `STOPS`, or `FROZEN_STOP`."""
         random = self._world.random
         running = [each for each in self._processes.values() if each.up]
         random.shuffle(running)
-        if not running:
+        if not running or (kind == FROZEN_STOP and self._stopping):
             return
         first, *others = running
         back_after = random.choice((0.05, random.uniform(0.05, 3.0)))
         self._stop(first, back_after)
-        if others and kind == "stop both":
+        if kind == FROZEN_STOP:
+            for other in others:
+                other.paused_until = self._world.time + 2 * GIVE_UP_SECONDS
+        elif kind == "stop at the return":
+            self._stop_at_return(first, first.incarnation, until=self._world.time + RETURN_SECONDS)
+        elif others and kind == "stop both":
             self._world.after(random.choice((0.0, random.uniform(0, 0.3))), partial(self._stop, others[0], back_after))
         elif others and kind == "stop in turn":
             self._world.after(back_after + random.uniform(0.1, 1.0), partial(self._stop, others[0], back_after))
@@ -78,6 +85,16 @@ class Stops:
         on_done = partial(self._on_done, process, partners, back_after)
         process.run(partial(process.planned_stop.begin, on_done))
         process.wake()
+
+    def _stop_at_return(self, process: Process, incarnation: int, until: float) -> None:
+        """Stop a restarted process again while the entry that gives its vote back is on its way to it."""
+        if process.replica is not None and process.incarnation != incarnation:
+            replicas = [each.replica for each in self._processes.values() if each.replica is not None]
+            if any(each.engine.is_leader and process.name in each.journal.voters() for each in replicas):
+                self._stop(process, back_after=1.0)
+                return
+        if self._world.time < until:
+            self._world.after(0.001, partial(self._stop_at_return, process, incarnation, until))
 
     def _on_done(self, process: Process, partners: Mapping[str, int], back_after: float, outcome: StopOutcome) -> None:
         """End the process a moment later, since the product closes its servers first."""
