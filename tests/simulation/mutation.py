@@ -52,6 +52,18 @@ OBSERVER_SEEDS: Final = {
 
 SEEDS: Final = 50
 
+STOP_SEEDS: Final = {
+    "hand_over": (4, "without a quorum"),
+    "only_two": (0, "has given up one of three votes"),
+    "confirmed": (16, "which has given up its vote"),
+    "give_back": (4, "liveness"),
+    "on_request": (9, "without a quorum"),
+    "not_leaving": (19, "are shut out, and vote"),
+    "await_return": (34, "without a quorum"),
+    "deadline": (22, "hangs"),
+}
+"""Maps each of the `STOP_RULES` to a seed of the profile `stops`, and to the violation that shows without the rule."""
+
 Schedule = Callable[[list[str]], bool]
 """Carries something out without these guards; whether it went wrong."""
 

@@ -9,10 +9,11 @@ from dataclasses import replace
 import pytest
 
 from raftcluster.consensus.guard import GUARDS
-from tests.simulation.mutation import PROFILES, SCHEDULES
+from raftcluster.node.planned_stop import STOP_RULES
+from tests.simulation.mutation import PROFILES, SCHEDULES, SEEDS, STOP_SEEDS
 from tests.simulation.profiles import options_of
 from tests.simulation.resident import DATE_CHECKS
-from tests.simulation.simulation import Simulation
+from tests.simulation.simulation import Simulation, simulate
 from tests.support import checkout
 
 RENEWALS = {
@@ -35,6 +36,17 @@ def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
     options = replace(options_of("renewal", seed), healed=healed)
     assert Simulation("renewal", seed, options=options).run().violations == []
     assert violation in Simulation("renewal", seed, options=options, disabled=[check]).run().violations[0]
+
+
+@pytest.mark.parametrize("rule", STOP_RULES)
+def test_a_planned_stop_goes_wrong_without_the_rule(rule: str) -> None:
+    """A change of the engine's timing gives each seed another course, so the seeds after the named one count too."""
+    first, violation = STOP_SEEDS[rule]
+    seeds = range(first, first + 2 * SEEDS)
+    failing = next((seed for seed in seeds if violation in str(simulate("stops", seed, [rule]).violations)), None)
+    assert failing is not None
+    print(f"./run simulate --profile stops --seed {failing} --without {rule}")
+    assert simulate("stops", failing).violations == []
 
 
 def test_the_mutation_score_is_all_of_all() -> None:

@@ -1,0 +1,60 @@
+"""`serve` is ended on one of two hosts, which are real processes: of this version, and beside release 0.2."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.released.releases import install
+from tests.support import served
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def two(tmp_path: Path) -> Iterator[served.Cluster]:
+    with served.Cluster(tmp_path, 2) as cluster:
+        cluster.grow()
+        eventually(cluster.settled, served.SECONDS)
+        yield cluster
+
+
+def voters(node: served.Served) -> int:
+    return len(node.client.status()["voters"])
+
+
+def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
+    two: served.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = two.nodes
+    assert first.stop() == 0
+    assert "has given up its vote: mx2 goes on alone" in first.log()
+    second.client.config.set("alone", "mx2")
+    monkeypatch.setenv("RAFTCLUSTER_GIVE_UP_VOTE", "no")
+    first.start()
+
+    assert second.stop() == 0
+    first.client.config.set("alone", "mx1")
+    second.start()
+    eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
+
+    assert first.stop() == 0
+    assert voters(second) == 2
+
+
+def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
+    two: served.Cluster, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    first, second = two.nodes
+    assert second.stop() == 0
+    assert voters(first) == 1
+    second.code = install("09acf42", tmp_path_factory.mktemp("release"))
+    second.start()
+    eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
+
+    assert first.stop() == 0
+    assert "stops with its vote, because mx2 runs a version that cannot take over alone" in first.log()
+    assert voters(second) == 2
