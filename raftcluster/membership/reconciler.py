@@ -274,7 +274,8 @@ class Reconciler(Background):
         if view.destruction is not None:
             self._destroying_since = self._destroying_since or now
         me = self._host.id
-        if has_majority(view, [me, *self._trust.peers], [me, *linked]) and status.led:
+        decides_alone = status.voters == {me}  # The other of two voters may have given up its vote for a stop.
+        if (decides_alone or has_majority(view, [me, *self._trust.peers], [me, *linked])) and status.led:
             self._isolated_since = None
         elif self._isolated_since is None:
             self._isolated_since = now

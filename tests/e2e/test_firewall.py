@@ -154,7 +154,7 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
     second.join(first)
     second.serve()
     settle([first.directory, second.directory])
-    second.stop()
+    second.kill()  # At a planned stop it would give up its vote.
 
     elsewhere = "10.77.0.22"
     for change in (("del", four.address(2)), ("add", elsewhere)):

@@ -44,7 +44,9 @@ def voters(node: Node) -> int:
     return len(node.status()["voters"])
 
 
-def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_back(two: Cluster) -> None:
+def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_back(
+    two: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     going = two.leader()
     staying = 1 - going
     name = two.nodes[going].name
@@ -56,7 +58,9 @@ def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_ba
     two.stop(staying)
     node = two.start(staying)
     node.config.set("second", 2)
+    monkeypatch.setattr(decisions, "ISOLATED_ALARM_SECONDS", 0.001)
     eventually(lambda: {"one-copy", "member-down"} <= node.status()["alarms"].keys())
+    assert "alone" not in node.status()["alarms"]
     health = NodeHealth.from_status(node.status())
     assert health.level == "warning"
     assert f"{name} has given up its vote for a stop, so {node.name} has the only copy" in health.summary
