@@ -11,7 +11,7 @@ import pytest
 from raftcluster.errors import PushFailed
 from raftcluster.hosts.deployment import is_named
 from raftcluster.hosts.discovery.candidate import Candidate
-from raftcluster.hosts.installation.enrolment import TTL_SECONDS, enrol
+from raftcluster.hosts.installation.enrolment import TTL_SECONDS, NewCluster, enrol
 from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
@@ -33,6 +33,8 @@ class Member:
         self.asked.append([*words])
         if words == ("members",):
             return MEMBERS
+        if words[0] == "greylist":
+            return {}
         if words[0] == "invite" and "mx2" in words:
             raise PushFailed("mx2 is a member already (name-taken)", subject="mx2")
         return {"host": "mx1", "port": 9777, "token": f"rc1.{words[-6]}"}
@@ -87,3 +89,21 @@ def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: 
     assert asked == [[*verb, *INVITED], ["invite", "mx3", *INVITED]]
     assert bool(works[0].error) is (verb[0] == "invite"), "the name belongs to another member, which is an error"
     assert works[1].done == [InstallStep.ENTER] and works[1].error is None
+
+
+@pytest.mark.parametrize(
+    ("voters", "observers", "mail", "is_set"),
+    [(2, 0, True, True), (2, 1, True, True), (1, 1, True, False), (3, 0, True, False), (2, 0, False, False)],
+)
+def test_only_a_new_mail_cluster_of_two_voters_is_told_to_greylist_alone(
+    monkeypatch: pytest.MonkeyPatch, voters: int, observers: int, mail: bool, is_set: bool
+) -> None:
+    founder = Member()
+    monkeypatch.setattr(TargetHost, "command", lambda _, *words: founder.command(*words))
+    names = [f"host{number}" for number in range(voters + observers)]
+    works = [work(name, "") for name in names]
+    for each in works[voters:]:
+        each.is_observer = True
+    where = {name: Candidate(name, ("192.0.2.2",), name) for name in names}
+    enrol(Rollout(ARTEFACT, "", lambda host, text: None), works, where, None, NewCluster("mail", False, mail))
+    assert any("on_unavailable=local" in words for words in founder.asked) is is_set
