@@ -133,6 +133,8 @@ class Guard:
         )
         self.is_disk_full = False
         """While the disk is full, this node takes heartbeats but no entries, which bounds what waits in memory."""
+        self.no_room_until = NEVER
+        """Until this time the node asks for no entries that it lacks, because it has no room for a snapshot."""
         self.is_awaiting_snapshot = False
         """While this is set, the node takes heartbeats but no entries, and the replica fetches the leader's snapshot.
 
@@ -437,7 +439,10 @@ class Guard:
         last_index = previous_index + len(entries)
         commit = message["commit_index"]
         # A full node does not ask for the entries that it lacks, or the leader would send them all again and again.
-        needs_room = self.is_disk_full and (bool(entries) or not journal.has_entry(previous_index, previous[TERM]))
+        if journal.has_entry(previous_index, previous[TERM]):
+            needs_room = self.is_disk_full and bool(entries)
+        else:
+            needs_room = self.is_disk_full or self._now() < self.no_room_until
         if self.is_awaiting_snapshot or needs_room:
             self._pass_heartbeat(peer, message, reply, engine.commit_index)
             return

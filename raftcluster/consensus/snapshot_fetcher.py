@@ -30,6 +30,8 @@ from raftcluster.transport.ports import MessageStream
 
 PAUSE_SECONDS: Final = 0.5
 """After a failure, or a look at a disk without room, the offers of this time are ignored."""
+ASK_AGAIN_SECONDS: Final = 3.0
+"""A node without room for a snapshot asks for one offer in this time, since the leader's whole log follows each."""
 NO_ROOM_SECONDS: Final = 600.0
 """A snapshot that has not fitted is tried again after this long, even if there is no more room."""
 
@@ -55,6 +57,8 @@ class SnapshotFetcher:
         self._clock = clock
         self._failures = QuietLog(log, clock)
         self._paused_until = 0.0
+        self.no_room_until = 0.0
+        """Until this time the node should not make the leader repeat its offer."""
         self._too_few_bytes = 0
         """This much space was free when the last snapshot that has not fitted began."""
         self._too_few_until = 0.0
@@ -110,6 +114,7 @@ class SnapshotFetcher:
         if self._clock() < self._too_few_until:
             needed = max(needed, self._too_few_bytes + limits.DISK_RESERVE_BYTES)
         if free_bytes < needed:
+            self.no_room_until = self._clock() + ASK_AGAIN_SECONDS
             folder = str(self._spool.parent)
             text = f"{folder} has {free_bytes // limits.MIB} MiB left, and it takes {needed // limits.MIB} MiB or more"
             raise StorageFull(text, subject=folder, remedy="free disk space; the node then catches up by itself")

@@ -190,4 +190,8 @@ class Replication:
 
     def _fetch_snapshot(self, peer: str) -> None:
         """Begin to fetch the peer's tables, on a thread of its own."""
-        self._fetcher.begin(peer, self.mesh.label(peer), self.replica.on_snapshot_done)
+        self._fetcher.begin(peer, self.mesh.label(peer), self._on_fetch_done)
+
+    def _on_fetch_done(self, is_installed: bool) -> None:
+        self.replica.guard.no_room_until = self._fetcher.no_room_until
+        self.replica.on_snapshot_done(is_installed)

@@ -457,3 +457,29 @@ def test_a_full_follower_is_sent_each_entry_once_and_catches_up_when_it_has_room
     lab.settle("n3")
     lab.flow(THREE)
     assert lab.history("n3") == lab.history("n1")
+
+
+def test_a_follower_without_room_for_a_snapshot_asks_for_no_offer() -> None:
+    """Each offer is followed by the leader's whole log, which the follower refused, and so it got the next offer."""
+    lab = GuardedLab(THREE, keep_entries=5)
+    lab.elect("n1", ["n2"])
+    lab.flow(THREE)
+    lab.unlink("n1", "n3")
+    lab.unlink("n2", "n3")
+    for _ in range(20):
+        lab.command("n1")
+        lab.flow(["n1", "n2"], rounds=2)
+    lab.compact("n1")
+    lab.nodes["n3"].guard.no_room_until = float("inf")
+    lab.link("n1", "n3")
+    lab.flow(THREE)
+    lab.beat("n1")
+    for message in lab.take("n1", "n3"):
+        assert "offer" not in message
+        assert not message.get("entries")
+
+    lab.nodes["n3"].guard.no_room_until = 0.0
+    lab.flow(THREE)
+    assert lab.bring_snapshots() == 1
+    lab.flow(THREE, rounds=20)
+    assert lab.history("n3") == lab.history("n1")
