@@ -76,8 +76,9 @@ def test_the_node_is_confined_and_has_its_firewall(machine: Machine) -> None:
 def test_the_unit_needs_the_volume_and_has_a_folder_for_the_mark(machine: Machine) -> None:
     assert DIRECTORY in unit_property(machine, "RequiresMountsFor").split()
     assert f"RAFTCLUSTER_MARKS={MARKS}" in unit_property(machine, "Environment").split()
-    inside = ["nsenter", "--mount", "--target", unit_property(machine, "MainPID")]
-    machine.said(*inside, "runuser", "-u", "raftcluster", "--", "test", "-w", MARKS)
+    as_the_node_sees_it = f"/proc/{unit_property(machine, 'MainPID')}/root{MARKS}"
+    assert machine.said("stat", "-c", "%U %a", as_the_node_sees_it) == "raftcluster 755\n"
+    machine.said("touch", as_the_node_sees_it)  # It is not mounted read-only.
 
 
 def test_groups_reach_the_sockets(machine: Machine) -> None:
