@@ -63,7 +63,6 @@ class QuarantineExtension(Extension):
 
     def open(self, context: NodeContext) -> None:
         self._host = context.host
-        self._node = context.node
 
         def enable_feature(feature: str) -> None:
             context.node.members.enable_feature(feature)
@@ -111,7 +110,7 @@ class QuarantineExtension(Extension):
     @contextmanager
     def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:
         yield
-        if self.held_mail is not None and self._node.failure is None and not self._node.closed:
+        if self.held_mail is not None:
             self.held_mail.hand_over()
 
     def close(self) -> None:

@@ -16,6 +16,7 @@ import ipaddress
 import logging
 import re
 import sys
+import threading
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -53,6 +54,7 @@ class LmtpReceiver(Background):
     def __init__(self, address: Address, hold: Hold, folder: Path) -> None:
         """Large messages wait on the disk of `folder` until it is their turn to be held."""
         super().__init__("lmtp")
+        self._closing = threading.Lock()
         self._folder = folder
         found = sockets.addresses(address[0])
         if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
@@ -63,12 +65,13 @@ class LmtpReceiver(Background):
         self._loop, self._stop = asyncio.new_event_loop(), asyncio.Event()
 
     def close(self) -> None:
-        """Close all connections, and wait for the captures that have begun. Idempotent."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._stop.set)
-            super().close()
-            self._loop.close()
-            self._listener.close()
+        """Close all connections, and wait for the captures that have begun. Idempotent. Thread: any."""
+        with self._closing:
+            if not self._loop.is_closed():
+                self._loop.call_soon_threadsafe(self._stop.set)
+                super().close()
+                self._loop.close()
+                self._listener.close()
 
     def _run(self) -> None:
         self._loop.run_until_complete(self._serve())
