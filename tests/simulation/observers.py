@@ -9,10 +9,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
-from unittest.mock import patch
+
+import pytest
 
 from raftcluster.membership import decisions, generations, promotion, roles
 from raftcluster.membership.actions import Action, NodeState
@@ -32,28 +33,26 @@ def _promote_anybody(view: ClusterView, local: NodeState) -> list[Action]:
     return _promote(replace(view, demoting=""), local)
 
 
-MECHANISMS: Final[dict[str, Callable[[], AbstractContextManager[object]]]] = {
-    "unawaited": lambda: patch.object(
-        ClusterView, "awaited", lambda view: set(view.pending.members if view.pending else ())
-    ),
-    "standing": lambda: patch.object(generations, "standing_requests", lambda tables, time: {}),
-    "uncounted": lambda: patch.object(
-        decisions, "has_majority", lambda view, known, linked: len(linked) >= majority(len(known))
-    ),
-    "chain_first": lambda: patch.object(roles, "is_chain_first", lambda named, node_id: False),
-    "unpromoted": lambda: patch.object(promotion, "decide", _promote_anybody),
+MECHANISMS: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
+    "unawaited": (ClusterView, "awaited", lambda view: set(view.pending.members if view.pending else ())),
+    "standing": (generations, "standing_requests", lambda tables, time: {}),
+    "uncounted": (decisions, "has_majority", lambda view, known, linked: len(linked) >= majority(len(known))),
+    "chain_first": (roles, "is_chain_first", lambda named, node_id: False),
+    "unpromoted": (promotion, "decide", _promote_anybody),
 }
-"""Maps each mechanism to a function that switches it off: generations do not wait for observers, they have standing
-requests, they do not count for isolation, an even chain loses a voter first, and a demoted member is not promoted.
+"""Maps each mechanism to the owner and the name of its function, and to a replacement that switches it off.
+
+The mechanisms are that generations do not wait for observers, that these have standing requests, that they do not count
+for isolation, that an even chain loses a voter first, and that a demoted member is not promoted.
 """
 
 
 @contextmanager
 def without(disabled: Collection[str]) -> Iterator[None]:
     """Switch off those of `disabled` that are `MECHANISMS`."""
-    with ExitStack() as stack:
+    with pytest.MonkeyPatch.context() as patches:
         for name in MECHANISMS.keys() & set(disabled):
-            stack.enter_context(MECHANISMS[name]())
+            patches.setattr(*MECHANISMS[name])
         yield
 
 
@@ -65,7 +64,8 @@ def violations(tables: ClusterTables, voters: frozenset[str]) -> Iterator[str]:
         yield f"{sorted(counted)} are observers, and count for a majority"
     demoted = tables.demoting()
     is_ahead = demoted in named and voters == named - {demoted} and len(named) % 2 == 0
-    if is_ahead and not tables.check_member(demoted).asleep_since:
+    # A member that is removed meanwhile loses its vote first, and keeps its links until it has endorsed: see `removal`.
+    if is_ahead and demoted != tables.removing() and not tables.check_member(demoted).asleep_since:
         yield f"without {demoted} a majority of {sorted(voters)} can decide, and cannot endorse"
 
 
