@@ -44,8 +44,8 @@ PROFILES: Final = {
 OBSERVER_SEEDS: Final = {
     "unawaited": (0, "waits for observers"),
     "standing": (0, "the return of observers has needed a generation"),
-    "uncounted": (2, "feels isolated without the observers"),
-    "chain_first": (2, "can decide, and cannot endorse"),
+    "uncounted": (4, "feels isolated without the observers"),
+    "chain_first": (3, "can decide, and cannot endorse"),
     "unpromoted": (0, "are to vote"),
 }
 """Maps each of `observers.MECHANISMS` to a seed of the profile `observers`, and the violation that shows without it."""
