@@ -79,6 +79,23 @@ def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> Non
             assert "policy" not in status
 
 
+@pytest.mark.timeout(900)
+def test_a_voter_and_an_observer_are_set_up_and_upgraded(tmp_path: Path, artefact: Path) -> None:
+    with bare(tmp_path, 2, 2) as site:
+        code, told, said = site.command("setup", *keyed(artefact, "--name", "mail", "--observer", "mx1.test"))
+        assert "a new cluster needs a voter" in said, (code, told)
+
+        asked = keyed(artefact, "--name", "mail", "--observer", "mx1.test", *site.names)
+        code, told, said = site.command("setup", *asked)
+        assert code == 0, (told, said)
+        assert {each["host"]: each["role"] for each in told["hosts"]} == {"mx1.test": "observer", "mx2.test": "leader"}
+
+        newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
+        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        assert code == 0, (told, said)
+        assert [line.split()[0] for line in said.splitlines() if line.endswith("  verify")] == ["mx1.test", "mx2.test"]
+
+
 def members(site: Site) -> list[dict[str, Any]]:
     said = site.machines[0].said(f"{PREFIX}/bin/raftcluster", "members", "--json")
     return list(json.loads(said))

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from statistics import median
 
 from playwright.sync_api import Page, expect
 
+from raftcluster.internal.host import PRODUCT
 from tests.monitoring import chromium
 from tests.monitoring.chromium import MARKUP, assert_accessible
+from tests.support.clusters import joined
+from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster
+from tests.support.served import Cluster, Served
 from tests.support.web_client import WebClient
 
 browser = chromium.browser
@@ -67,6 +71,27 @@ def test_the_page_is_small(page: Page, web: WebClient) -> None:
     size = sum(page.evaluate("performance.getEntries().map(each => each.transferSize ?? 0)"))
     print(f"\npage filled after {median(times)} ms (median of {times}), {size} bytes")
     assert size < 150_000
+
+
+def test_observers_share_a_card_and_are_no_threat(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
+    first = cluster.nodes[0]
+    observer = Served("web1", tmp_path, *free_ports(2))
+    token = str(first.client.members.invite("web1", observer=True)["token"])
+    joined(observer.directory, address=first.place, token=token, node="web1", listen=observer.place, product=PRODUCT)
+    observer.start()
+    try:
+        page.goto(f"{web.url}#token={web.token}")
+        expect(page.locator("#summary")).to_contain_text("3 of 3 voters linked: 1 may fail. 1 of 1 observer linked.")
+        observer.pause()
+        expect(page.locator("#alarms")).to_contain_text("1 observer is down or unreachable: web1")
+        expect(page.locator("#summary")).to_contain_text("3 of 3 voters linked: 1 may fail. 0 of 1 observer linked.")
+        expect(page.locator("#members li").last).to_contain_text("web1unreachable")
+        expect(page.locator("#members li").first).not_to_contain_text("web1")
+        assert_accessible(page)
+    finally:
+        observer.kill()
+        first.client.members.remove("web1")
+    eventually(cluster.settled)
 
 
 def test_members_fail_and_return(page: Page, web: WebClient, cluster: Cluster) -> None:

@@ -26,6 +26,8 @@ SERIES = {  # well for two hours, then bad for two
     "has_leader": "1x120 0x120",
     "is_leader": "1x241",
     "member_linked": "1x120 0x120",
+    'member_linked member="web1"': "0x241",  # An observer that is down is left to the alarm `observers-down`.
+    'member_is_observer member="web1"': "1x241",
     "voters": "3x241",
     "spare_voters": "1x120 0x120",
     "degraded_checks_total": "0x120 0+1x120",
