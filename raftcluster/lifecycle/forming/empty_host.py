@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import random
 import secrets
 import threading
 import time
@@ -290,8 +291,18 @@ class EmptyHost:
             self._logged = text, now
             log.warning("waiting %s", text)
             self._on_waiting(Waiting(f"waiting {text}", public))
-        while time.monotonic() < now + self._pause and not self._is_stopped():
+        end = now + max(self._pause, self._observers_pause())
+        while time.monotonic() < end and not self._is_stopped():
             time.sleep(self._pause / 20)
+
+    def _observers_pause(self) -> float:
+        """Return the seconds for which this host pauses if it is an observer, and otherwise 0.
+
+        A host answers only `JOIN_STREAMS` others at once, and dozens of observers must not crowd out those that join.
+        """
+        if self._name not in self._roster.observers:
+            return 0.0
+        return random.uniform(0.5, 1.5) * limits.FORMING_SECONDS * len(self._roster.observers) / limits.JOIN_STREAMS
 
     # ---- founding and joining
 

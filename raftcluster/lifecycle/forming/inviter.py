@@ -175,8 +175,10 @@ class Inviter(Background):
         view = read(self._host)
         members = view.live().values()
         is_founder_alone = len(members) == 1 < len(self._roster.voters)
-        is_promoting = any(each.role == "learner" and each.node_id in self._mesh.links() for each in members)
-        if is_founder_alone or is_promoting:
+        learners = {each.node_id for each in members if each.role == "learner"}
+        if roles.FEATURE in view.enabled:  # Before that, a learner that is down lacks the feature anyway.
+            learners &= self._mesh.links().keys()
+        if is_founder_alone or learners:
             return "the hosts that are to vote join first"
         self._members().enable_feature(roles.FEATURE, deadline=limits.FORMING_SECONDS)
         return ""
