@@ -155,6 +155,8 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
     status = hosts.services[2].node.status()
     assert status["cluster_id"] == cluster
     assert status["voters"] == [hosts.services[1].node.id]
+    observer = hosts.services[2].node
+    eventually(lambda: observer.id in observer._monitor._sampler.sample().names, what="its failure would be an alarm")
 
     # A new host takes the place of the only voter. The observer still has the data.
     hosts.stop(1)

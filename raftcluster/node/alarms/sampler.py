@@ -104,7 +104,7 @@ class NodeSampler:
         observers = frozenset(filter(replica.engine.is_observer, view.live()))
         away = [each.node_id for each in view.away(voters)]
         # A member reports its features as soon as it runs. From then on it has no grace, even without a vote.
-        started = {*voters, *observers, *away, *view.reported}
+        started = {*voters, *away, *view.reported}
         names = {
             member: each.name
             for member, each in view.live().items()
