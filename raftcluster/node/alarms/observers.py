@@ -44,7 +44,10 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
 def _down(names: Collection[str]) -> ClusterAlarm:
     who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
     text = f"{who} down or unreachable: {some_names(names)}; the quorum does not depend on observers"
-    remedy = "start them, or check the way to them; for one that is gone for good: raftcluster members remove NAME"
+    remedy = (
+        "start them, or check the way to them; "
+        "if one is gone for good, and the voters have a quorum: raftcluster members remove NAME"
+    )
     return ClusterAlarm("observers-down", "", text, remedy)
 
 
