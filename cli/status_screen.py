@@ -13,7 +13,6 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import control
 from raftcluster.errors import RaftclusterError
-from raftcluster.node.alarms.observers import some_names
 from raftcluster.status import MemberRow, NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
@@ -50,13 +49,12 @@ def listed_members(status: NodeStatus) -> list[MemberRow]:
 
 
 def observers_line(status: NodeStatus) -> str:
-    """Return the one line about all observers, which is empty if there are none."""
+    """Return the one line about all observers, which is empty if there are none. An alarm names those that are down."""
     rows = [row for row in status["members"] if row["role"] == "observer"]
     if not rows:
         return ""
-    unlinked = [row["name"] for row in rows if not row["linked"]]
-    line = f"{len(rows) - len(unlinked)} of {len(rows)} linked"
-    return f"{line}; no link to {some_names(unlinked)}" if unlinked else line
+    linked = sum(row["linked"] for row in rows)
+    return f"{linked} of {len(rows)} linked"
 
 
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:

@@ -66,7 +66,7 @@ def test_observers_send_commands_and_count_for_no_majority() -> None:
         assert cluster.leader() == 0
         Notes(cluster[0]).write("key", "without observers")
         status = cluster[0].status()
-        assert observers_line(status) == "0 of 2 linked; no link to mx1, mx2"
+        assert observers_line(status) == "0 of 2 linked"
         assert [row["name"] for row in listed_members(status)] == ["mx0"]
         assert NodeHealth.from_status(status).performance["observers"] == 2
         metrics = scrape(cluster[0], status).decode()

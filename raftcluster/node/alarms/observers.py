@@ -16,7 +16,7 @@ NAMES_SHOWN: Final = 5
 """A text about many observers names this many of them."""
 
 
-def some_names(names: Collection[str]) -> str:
+def _some_names(names: Collection[str]) -> str:
     """Return the first few of the `names`, and the number of the others."""
     shown = ", ".join(sorted(names)[:NAMES_SHOWN])
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
@@ -43,7 +43,7 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
 
 def _down(names: Collection[str]) -> ClusterAlarm:
     who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
-    text = f"{who} down or unreachable: {some_names(names)}; the quorum does not depend on observers"
+    text = f"{who} down or unreachable: {_some_names(names)}; the quorum does not depend on observers"
     remedy = (
         "start them, or check the way to them; "
         "if one is gone for good, and the voters have a quorum: raftcluster members remove NAME"
@@ -55,5 +55,5 @@ def _alike(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
     first, *others = sorted(by_name)
     example = by_name[first]
     # The example comes last, because a text that is too long for a message loses its end.
-    who = f"the observers {some_names(by_name)}, for example" if others else f"the observer {first}"
+    who = f"the observers {_some_names(by_name)}, for example" if others else f"the observer {first}"
     return ClusterAlarm(f"observers-{code}", "", f"at {who}: {example.text}", example.remedy)
