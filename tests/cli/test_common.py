@@ -41,6 +41,7 @@ ONE_OF: dict[tuple[str, ...], list[str]] = {
     ("config", "set"): ["1"],
     ("quarantine", "release"): ["0" * 32, "1"],
     ("quarantine", "discard"): ["0" * 32],
+    ("members", "prefer"): ["mx1"],
 }
 """What else must be given to commands that take one of several things."""
 
