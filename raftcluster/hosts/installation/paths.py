@@ -132,7 +132,6 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallErrorNumber=EPERM
 RuntimeDirectory=raftcluster
-StateDirectory={MARKS.removeprefix("/var/lib/")}
 UMask=0077
 LimitCORE=0
 LimitNOFILE=65536
@@ -145,6 +144,8 @@ ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTRO
     echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers'
 # init, join and restore are run by root; whose files they are is settled here.
 ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}
+# As a StateDirectory this folder would be a mount point, which the end of a destroyed node could not remove.
+ExecStartPre=+/usr/bin/install -d -o {USER} -g {USER} {MARKS}
 ExecStart={program} -C {directory} serve $RAFTCLUSTER_OPTIONS
 {after}Restart=on-failure
 RestartSec=2
