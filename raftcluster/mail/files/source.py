@@ -1,4 +1,4 @@
-"""From the file that an administrator gives to the text that is stored.
+"""Turns the file that an administrator gives into the text that is stored.
 
 Hosts of version 0.2 write the same stored text. They take only UTF-8 without U+FFFD and without duplicate keys, so
 whatever is accepted here is first brought into that form.
