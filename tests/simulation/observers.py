@@ -100,9 +100,8 @@ def renew_without_observers(world: World, residents: Residents, on_returned: Cal
     residents.check(not asked.is_isolated, f"{asked.name} feels isolated without the observers")
     world.counts["renewals without observers"] += 1
     for process in away:
-        process.paused_until = 0.0
         process.start()
-        process.wake()
+        process.thaw()
     on_returned()
     residents.check(asked.view().newest == number, "the return of observers has needed a generation")
 

@@ -186,6 +186,12 @@ class Process:
         if back_after is not None:
             self.world.after(back_after, self.start)
 
+    def thaw(self) -> None:
+        """End a pause that has no end of its own, and take up what the storage threads have posted meanwhile."""
+        self.paused_until = 0.0
+        self.world.after(0.0, partial(self._take_posts, self.incarnation))
+        self.wake()
+
     def retire(self) -> None:
         """Stop for good."""
         self.crash()
