@@ -112,6 +112,8 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
         return ""
     if removed := view.certified_removed():
         return f"{', '.join(removed)} removed: a generation without it"
+    if local and (stalled := promotion.stalled_learners(view, local)):
+        return f"{', '.join(stalled)} down before getting a vote: other members wait for theirs"
     # Cluster time lags when hosts were frozen, or began with old clocks.
     if local and local.expired and not local.clock_ahead and view.time - view.active.minted >= RETRY_MS:
         return "its certificates have expired"

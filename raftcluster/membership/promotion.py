@@ -2,7 +2,9 @@
 
 A cluster that can decide must always be able to endorse a generation as well, whichever members are down. So when the
 number of voters becomes odd, the chain names the new voter first, as the majority does not grow; when it becomes even,
-the engine does. It gets one voter at a time, and the next one when the chain has named the last.
+the engine does. It gets one voter at a time, and the next one when the chain has named the last. While the chain names
+a member without a vote, no other learner gets one. If that member is a learner that is down, a renewal of the
+certificates takes it out of the chain.
 """
 
 from __future__ import annotations
@@ -40,20 +42,34 @@ def is_chain_behind(view: ClusterView, voters: Collection[str]) -> bool:
     return any(each.node_id in {*voters} - {*known} and not each.asleep_since for each in view.live().values())
 
 
+def named_without_vote(view: ClusterView, voters: Collection[str]) -> set[str]:
+    """Return the members that the chain names, and that are not among these voters of the engine."""
+    return set() if view.head is None else set(view.head.content().voters) - set(voters)
+
+
+def stalled_learners(view: ClusterView, local: NodeState) -> list[str]:
+    """Return the names of the learners that the chain names and that are down, if another learner waits for them."""
+    named = named_without_vote(view, local.voters)
+    if not set(local.caught_up) - {*named, *local.voters, view.demoting, view.removing}:
+        return []
+    down = named - {*local.links, view.demoting, view.removing}
+    return sorted(each.name for each in view.live().values() if each.role == "learner" and each.node_id in down)
+
+
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
     """The leader's next actions for learners. Called while no change of the engine's voters is uncommitted."""
     coming = view.pending
     known = {} if view.head is None else view.head.content().voters
     is_behind = is_chain_behind(view, local.voters)
-    if view.demoting in known and view.demoting not in local.voters:
-        is_behind = True
+    named = named_without_vote(view, local.voters)
     actions: list[Action] = []
     for each in view.live().values():
         node_id = each.node_id
         if each.role != "learner":
             continue
-        if each.asleep_since or (coming and node_id in coming.excluded):
-            if node_id in local.voters:  # it cannot link: its vote would only count as missing
+        if each.asleep_since or (coming and node_id not in coming.holders()):
+            # It cannot link, now or once the pending generation is in force, so its vote would only count as missing.
+            if node_id in local.voters:
                 actions.append(RemoveVoter(node_id))
         elif not each.generation or (coming and node_id in coming.joiners) or node_id == view.demoting:
             continue
@@ -61,6 +77,8 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
             if not coming or coming.phase != "trust":  # the voters stay those that the pending manifest names
                 actions.append(Propose(["promoted", node_id]))
         elif node_id in local.caught_up and node_id != view.removing and not is_behind:
+            if named and (node_id not in named or coming):  # A pending generation's manifest will name no learner.
+                continue
             if len(known) % 2 or node_id in known:
                 actions.append(AddVoter(node_id))
                 is_behind = True

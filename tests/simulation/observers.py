@@ -56,17 +56,14 @@ def without(disabled: Collection[str]) -> Iterator[None]:
         yield
 
 
-def violations(tables: ClusterTables, voters: frozenset[str], had_vote: bool) -> Iterator[str]:
-    """Yield what is wrong with these committed tables and voters of the engine.
-
-    `had_vote` tells whether the member that is being demoted was a voter of the engine when that began.
-    """
+def violations(tables: ClusterTables, voters: frozenset[str]) -> Iterator[str]:
+    """Yield what is wrong with these committed tables and voters of the engine."""
     named = set(tables.chain_voters())
     coming = tables.pending()
     if counted := tables.observers() & {*voters, *named, *(coming.endorsements if coming else ())}:
         yield f"{sorted(counted)} are observers, and count for a majority"
     demoted = tables.demoting()
-    is_ahead = had_vote and demoted in named and voters == named - {demoted} and len(named) % 2 == 0
+    is_ahead = demoted in named and voters == named - {demoted} and len(named) % 2 == 0
     # A member that is removed meanwhile loses its vote first, and keeps its links until it has endorsed: see `removal`.
     if is_ahead and demoted != tables.removing() and not tables.check_member(demoted).asleep_since:
         yield f"without {demoted} a majority of {sorted(voters)} can decide, and cannot endorse"

@@ -63,8 +63,6 @@ class Residents:
         """Generation -> the wall clock of its minter."""
         self.certified: dict[tuple[int, str], bytes] = {}
         """Maps a generation and a member to the request that its certificate was made for, which stands for the key."""
-        self._demoted = ""
-        self._had_vote = False
         self._observers: set[str] = set()
         """These hosts are invited as observers."""
         self._former_clocks: list[tuple[str, float, float]] = []
@@ -296,10 +294,7 @@ class Residents:
         """The history's tables, after an entry with a command of this machine."""
         shut_out = {name for name, member in ClusterTables(tables).members().items() if member.role == "removed"}
         self.check(not shut_out & voters, f"{sorted(shut_out & voters)} are shut out, and vote")
-        if (demoted := ClusterTables(tables).demoting()) != self._demoted:
-            self._demoted = demoted
-            self._had_vote = demoted in voters
-        for text in observers.violations(ClusterTables(tables), voters, self._had_vote):
+        for text in observers.violations(ClusterTables(tables), voters):
             self.check(False, text)
         if (coming := ClusterTables(tables).pending()) is not None and coming.root:
             self.certified |= {(coming.number, name): request for name, request in coming.requests.items()}

@@ -15,6 +15,9 @@ SEEDS = {
     ),
     "a generation was minted before its minter heard that a learner votes": ("members", 302760),
     "a voter was demoted while the chain named a learner that did not vote yet": ("observers", 48),
+    "a learner got a vote before the one that the chain named": ("observers", 289),
+    "a learner got a vote although the pending generation had no certificate for it": ("observers", 1358),
+    "a simulated process that was frozen never heard that its snapshot was installed": ("observers", 1938),
     "a simulated link outlived the root of its certificate": ("renewal", 235),
     "a leader had three voters campaign that asked for the leadership at once": ("half_broken", 1541),
     **{

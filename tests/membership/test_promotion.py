@@ -1,0 +1,94 @@
+"""The leader gives a learner its vote only when the voters can then still link, decide and endorse."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftcluster.membership import decisions, promotion
+from raftcluster.membership.actions import AddVoter, NodeState, ProposeAmendment, RemoveVoter, Renew
+from raftcluster.membership.generations import COLLECT_MS
+from tests.support.cluster_log import Log
+from tests.support.cluster_world import join, joined_by, three
+
+
+def complete(log: Log, *silent: str) -> None:
+    """Put the pending generation in force, without a word from the `silent` members."""
+    number = log.pending().number
+    members = [each for each in log.pending().members if each not in silent]
+    for each in members:
+        log.apply("csr", number, each, each.encode())
+    if silent:
+        log.time += COLLECT_MS
+        log.apply("overdue", number)
+    log.mint()
+    log.trust(*members)
+    log.switch(*members)
+    log.apply("retire", number)
+
+
+def leader(log: Log, voters: set[str], caught_up: set[str]) -> NodeState:
+    """Return the state of n1, which leads and is linked with the voters and with the learners that have caught up."""
+    assert log.view.active is not None
+    number = log.view.active.number
+    held = {number}
+    links = dict.fromkeys((voters | caught_up) - {"n1"}, number)
+    return NodeState(
+        "n1", True, 0, {}, held, held, number, (number,), links, voters=voters, caught_up=caught_up, rooted=held
+    )
+
+
+def two_voters_and_a_named_learner() -> Log:
+    """Return the voters n1 and n2 with the learners n3 and n4, of which the chain names n3."""
+    log = join(join(joined_by("n2"), "n3"), "n4")
+    complete(log)
+    log.amend("n3")
+    return log
+
+
+def test_a_learner_that_the_pending_generation_leaves_out_has_no_vote() -> None:
+    """Its `awake` came after the generation had begun. With a vote, it would have ended the quorum for good."""
+    log = join(joined_by(), "n2", observer=True)
+    complete(log)
+    log.apply("rotate", "x", [], False)
+    complete(log, "n2")
+    log.apply("role", "n2", "voter")
+    log.apply("rotate", "x", [], False)
+    log.apply("awake", "n2")
+    assert "n2" not in log.pending().holders()
+    assert promotion.decide(log.view, leader(log, {"n1"}, {"n2"})) == []
+    assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n2"})) == [RemoveVoter("n2")]
+
+
+def test_no_learner_overtakes_the_one_that_the_chain_names() -> None:
+    log = two_voters_and_a_named_learner()
+    behind = leader(log, {"n1", "n2"}, {"n4"})
+    behind = replace(behind, links={**behind.links, "n3": behind.presented})
+    assert decisions.decide(log.view, behind) == []
+    assert decisions.decide(log.view, replace(behind, caught_up={"n3", "n4"})) == [AddVoter("n3")]
+
+
+def test_a_renewal_clears_the_way_if_the_named_learner_is_down() -> None:
+    log = two_voters_and_a_named_learner()
+    assert decisions.decide(log.view, leader(log, {"n1", "n2"}, set())) == [], "nobody waits"
+    assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]
+    log.apply("rotate", "x", [], False)
+    complete(log, "n3")
+    assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [ProposeAmendment("n4")]
+
+
+def test_the_named_learner_waits_for_a_generation_that_will_not_name_it() -> None:
+    log = two_voters_and_a_named_learner()
+    log.apply("rotate", "x", [], False)
+    assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == []
+    complete(log)
+    assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == [ProposeAmendment("n3")]
+
+
+def test_a_learner_waits_until_the_chain_has_lost_a_removed_voter() -> None:
+    log = join(three(), "n4")
+    complete(log)
+    log.apply("removed", "n3")
+    assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]
+    log.apply("rotate", "x", [], False)
+    complete(log)
+    assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [ProposeAmendment("n4")]
