@@ -11,10 +11,10 @@ from functools import partial
 from pathlib import Path
 
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import FILES, HostPaths
+from raftcluster.hosts.installation.paths import FILES, MARKS, OPTIONS, HostPaths
 from raftcluster.membership.cleanup import MARKER
 from tests.e2e.machines import Machine
-from tests.e2e.site import bare, traces
+from tests.e2e.site import KEYS, bare, traces
 from tests.support.helpers import eventually
 
 PLACE = HostPaths()
@@ -44,6 +44,7 @@ def installed(machine: Machine) -> None:
     machine.said("sh", "-c", scripts.HEAD + scripts.ARRANGE, "sh", *here, *words)
     machine.said("sh", "-c", ENDED, "sh", ID, PLACE.prefix, PLACE.directory)
     machine.write(f"{PLACE.directory}/{MARKER}", json.dumps({"software": PLACE.prefix}, indent=2))
+    machine.write(f"{MARKS}/raftcluster.member", json.dumps({"cluster": "mail"}))
 
 
 def resumed(machine: Machine, systemd: bool) -> None:
@@ -97,3 +98,29 @@ def test_shared_tables_outlast_the_removal(tmp_path: Path) -> None:
         assert (done.returncode, f"the tables in {FILES} stay" in done.stderr) == (0, True)
         assert machine.said("stat", "-c", "%U %a", FILES, f"{FILES}/recipients.table") == "root 755\nroot 644\n"
         assert machine.run("id", "raftcluster").returncode != 0
+
+
+def test_uninstall_deletes_the_mark_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
+    with bare(tmp_path, 1, 1, systemd=2) as site:
+        (machine,) = site.machines
+        login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
+        code, told, said = site.command("push", *login, "--no-join", *site.names)
+        assert code == 0, (told, said)
+        machine.write("/etc/raftcluster.secret", bytes(range(32)).hex(), "640")
+        machine.said("chgrp", "raftcluster", "/etc/raftcluster.secret")
+        settings = (
+            "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/raftcluster.secret\n"
+        )
+        machine.write(OPTIONS, settings)
+        machine.said("systemctl", "start", "raftcluster")
+        eventually(lambda: machine.run(PLACE.program, "health").returncode == 0, what="the host is a member")
+        assert machine.said("find", MARKS, "-name", "*.member") != ""
+
+        refused = machine.run(f"{PLACE.prefix}/uninstall")
+        assert "a node is in" in refused.stderr
+        assert machine.said("find", MARKS, "-name", "*.member") != ""
+
+        machine.said("systemctl", "stop", "raftcluster")
+        machine.said("rm", "-r", PLACE.directory)
+        machine.said(f"{PLACE.prefix}/uninstall")
+        assert machine.run("test", "-e", MARKS).returncode != 0

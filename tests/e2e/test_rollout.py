@@ -7,7 +7,7 @@ import json
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -173,6 +173,66 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         eventually(lambda: site.machines[0].run("test", "-e", PREFIX).returncode != 0, what="and so is mx1")
 
 
+class Upgrade(NamedTuple):
+    """What an upgrade has printed, and what the senders of mail have seen meanwhile."""
+
+    said: str
+    answers: dict[str, int]
+    wrong: list[str]
+    moved: int
+    """This many requests found their node down, and went to the next one."""
+
+
+def upgrade_under_traffic(site: Site, newer: Path) -> Upgrade:
+    """Upgrade all hosts to the artefact `newer`, while strangers ask at their policy servers."""
+    plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, SEED]
+    words = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.e2e.traffic", json.dumps(plan)]
+    traffic = Child("traffic", site.admin.command(words), site.folder / "traffic.log", pipes=True)
+    try:
+        assert traffic.line(60.0) == "begun"
+        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        print(said)
+        traffic.tell("end")
+        answers, wrong, moved = json.loads(traffic.line(60.0))
+    finally:
+        traffic.stop()
+    print(
+        f"seed {SEED}: {sum(answers.values())} requests, {answers}, {len(wrong)} wrong; {moved} went to the next node"
+    )
+    assert code == 0, (told, said)
+    return Upgrade(said, answers, wrong, moved)
+
+
+@pytest.mark.timeout(900)
+def test_no_stranger_passes_while_two_hosts_are_upgraded(tmp_path: Path, artefact: Path) -> None:
+    newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
+    program = f"{PREFIX}/bin/raftcluster"
+    with bare(tmp_path, 2, 2, systemd=2) as site:
+        setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
+        code, told, said = site.command("setup", *keyed(artefact, *setup))
+        print(said)
+        assert code == 0, (told, said)
+        # With `pass`, each moment without a quorum would let a stranger through.
+        wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=pass", "auto_allow=0"]
+        site.machines[0].said(program, "greylist", "settings", *wanted)
+
+        upgrade = upgrade_under_traffic(site, newer)
+        assert upgrade.wrong == []
+        assert upgrade.answers["passed"] > 0
+        assert upgrade.moved >= 2
+        status = site.status()
+        assert [each["product"] for each in status["members"]] == [NEWER] * 2
+        assert len(status["voters"]) == 2
+        for machine in site.machines:
+            eventually(partial(is_healthy, machine), what=f"{machine.name} has no alarm")
+
+
+def is_healthy(machine: Machine) -> bool:
+    health = machine.run(f"{PREFIX}/bin/raftcluster", "health")
+    print(health.stdout, end="")
+    return health.returncode == 0
+
+
 def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: Path) -> None:
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     with bare(tmp_path, 3, 3) as site:
@@ -183,22 +243,7 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
         wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
         site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", *wanted)
         leader = site.leader()
-        plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, SEED]
-        words = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.e2e.traffic", json.dumps(plan)]
-        traffic = Child("traffic", site.admin.command(words), tmp_path / "traffic.log", pipes=True)
-        try:
-            assert traffic.line(60.0) == "begun"
-            code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
-            print(said)
-            traffic.tell("end")
-            answers, wrong, moved = json.loads(traffic.line(60.0))
-        finally:
-            traffic.stop()
-        print(
-            f"seed {SEED}: {sum(answers.values())} requests, {answers}, {len(wrong)} wrong; "
-            f"{moved} went to the next node"
-        )
-        assert code == 0, (told, said)
+        said, answers, wrong, moved = upgrade_under_traffic(site, newer)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]
         assert len(order) == 3 and order[-1] == leader, (order, leader)
         assert [each["product"] for each in site.status()["members"]] == [NEWER] * 3
