@@ -14,6 +14,7 @@ from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.without_mail import without_mail
+from raftcluster.lifecycle.forming.mark_alarm import MarkAlarm
 from raftcluster.server.service import CoreService
 
 if TYPE_CHECKING:
@@ -89,11 +90,12 @@ class Service(CoreService[Node]):
         self._policy: PolicyExtension | None = None
         self._policy_address = policy
         self._policy_deadline = deadline
+        self._extensions = settings.get("extensions", ())
         self._open = partial(Node.open, path, product=product, ready_seconds=ready_seconds, **settings)
         join_as_this_program = partial(
             join,
             machines=settings.get("machines", ()),
-            extensions=settings.get("extensions", ()),
+            extensions=self._extensions,
             features=settings.get("features") or (),
             arbiter=bool(settings.get("arbiter")),
         )
@@ -114,7 +116,10 @@ class Service(CoreService[Node]):
         )
 
     def _open_node(self) -> Node:
-        node = self._open()
+        extensions = self._extensions
+        if self._mark.failure:
+            extensions = [*extensions, MarkAlarm(self._mark.failure)]
+        node = self._open(extensions=extensions)
         if self._roster is not None and self._roster.mail != node.has_mail:
             _warn_of_other_kind(node)
         if node.has_mail:

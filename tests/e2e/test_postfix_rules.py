@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
+import raftcluster
 from raftcluster import PostfixUse, check_postfix
 from raftcluster.mail import postconf
+from raftcluster.mail.postfix import extension
 from tests.e2e.quarantine_lines import MAIN_LINES, MASTER_LINES
 from tests.support.commands import run
+from tests.support.helpers import eventually, free_ports
 
 POLICY = ("--policy", "127.0.0.1:10023")
 QUARANTINE = ("--quarantine", "127.0.0.1:9779")
@@ -301,3 +304,32 @@ def test_a_host_without_postfix_has_no_finding(tmp_path: Path, monkeypatch: pyte
     done = run(tmp_path, "postfix", "check", *POLICY, *QUARANTINE)
     assert done.returncode == 0
     assert done.stdout == "This host has no Postfix.\n"
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(extension, "LOOK_SECONDS", 0.1)
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
+    directory = tmp_path / "node"
+    (port,) = free_ports(1)
+    raftcluster.init(directory, cluster="mail", node="mx1", listen=("127.0.0.1", port), firewall=False)
+    Site(tmp_path, "no equals sign")
+    with raftcluster.Service(directory, policy=f"unix:{tmp_path}/policy", nameservers="none") as service:
+
+        def is_raised() -> bool:
+            return "postfix-unchecked" in service.node.status()["alarms"]
+
+        eventually(lambda: "main.cf, line 3" in run(directory, "health").stdout)
+        health = run(directory, "health")
+        assert health.returncode == 1
+        assert "mend what `raftcluster postfix check` reports" in health.stdout
+
+        Site(tmp_path, "")
+        eventually(lambda: run(directory, "health").returncode == 0)
+
+        Site(tmp_path, "no equals sign")
+        eventually(is_raised)
+        (tmp_path / "main.cf").unlink()
+        eventually(lambda: not is_raised())

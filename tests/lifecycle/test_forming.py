@@ -309,6 +309,20 @@ def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts)
     assert [*marks.iterdir()] == [first]
 
 
+def test_a_mark_that_cannot_be_written_is_a_warning_until_its_remedy_is_followed(hosts: Hosts) -> None:
+    directory = hosts.folder / "mx1"
+    roster = hosts.roster(1, peers=hosts.peers[:1])
+    no_folder = hosts.folder / "file"
+    no_folder.touch()
+    with Service(directory, policy=None, nameservers="none", roster=roster, marks=no_folder):
+        eventually(lambda: f"the mark {no_folder}/" in run(directory, "health").stdout)
+        health = run(directory, "health")
+        assert health.returncode == 1
+        assert "RAFTCLUSTER_MARKS, and restart the node" in health.stdout
+    with Service(directory, policy=None, nameservers="none", roster=roster, marks=hosts.folder / "marks") as service:
+        assert "mark" not in service.node.status()["alarms"]
+
+
 def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts) -> None:
     (port,) = free_ports(1)
 

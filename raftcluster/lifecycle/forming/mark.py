@@ -35,6 +35,8 @@ class Mark:
         else:
             digest = hashlib.sha256(os.fsencode(self._directory)).hexdigest()[:12]
             self.file = Path(self._folder, f"{self._directory.name}-{digest}.member")
+        self.failure = ""
+        """Why the last `write` has failed, with the remedy; it is empty if it has not."""
 
     @classmethod
     def of_node(cls, path: str | os.PathLike[str], node: Mapping[str, Any]) -> Mark:
@@ -43,7 +45,8 @@ class Mark:
         return cls(path, folder if isinstance(folder, str) else None)
 
     def write(self) -> None:
-        """Mark the directory of a node that does not run yet. A failure is logged, and the node may run."""
+        """Mark the directory of a node that does not run yet. After a `failure` the node may run all the same."""
+        self.failure = ""
         try:
             with DataDirectory.open(self._directory) as directory:
                 node = directory.read_node()
@@ -60,12 +63,12 @@ class Mark:
                 replace_file(self.file, json.dumps(content).encode())
                 sync_directory(self.file.parent)
         except RaftclusterError as error:
-            log.warning(
-                "the mark %s cannot be written, so this host could found a second cluster if it starts without its "
-                "data: %s (name a folder that this user may write to with --marks)",
-                self.file,
-                error.message,
+            self.failure = (
+                f"the mark {self.file} cannot be written, so this host could found a second cluster if it starts "
+                f"without its data: {error.message} (name a folder that the node's user may write to with --marks or "
+                "RAFTCLUSTER_MARKS, and restart the node)"
             )
+            log.warning("%s", self.failure)
 
     def remove(self) -> None:
         """Delete the mark if there is one. Raises `OSError`."""

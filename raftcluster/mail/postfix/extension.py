@@ -1,4 +1,7 @@
-"""The check of Postfix as an extension of the node: what would lose or stall mail is the alarm `postfix`."""
+"""The check of Postfix as an extension of the node: what would lose or stall mail is the alarm `postfix`.
+
+A check that cannot run is the alarm `postfix-unchecked`.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,8 @@ LOOK_SECONDS: Final = 2.0
 """The node looks this often whether main.cf or master.cf has changed."""
 CHECK_SECONDS: Final = 60.0
 """It checks this often in any case, since a rule may stand in a table."""
+FAILURES: Final = 2
+"""This many checks must fail in a row for an alarm, since one may have met a file that was being written."""
 
 
 class PostfixExtension(Extension):
@@ -47,8 +52,8 @@ class PostfixExtension(Extension):
         self._watcher.close()
 
     def alarms(self) -> Mapping[str, str]:
-        trouble = self._watcher.trouble
-        return {"postfix": trouble} if trouble else {}
+        texts = {"postfix": self._watcher.trouble, "postfix-unchecked": self._watcher.failure}
+        return {code: text for code, text in texts.items() if text}
 
     def _use(self) -> PostfixUse | None:
         """Return what the node offers now. A `Service` starts its policy server only after the extensions."""
@@ -65,7 +70,11 @@ class Watcher(Background):
         self._use = use
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
-        """The text of the alarm; it is empty if there is none. Any thread may read it."""
+        """What the last check that could run has found; it is empty if all was well. Any thread may read it."""
+        self.failure = ""
+        """Why the check cannot run, with the remedy; it is empty if it can. Any thread may read it."""
+        self._failures = 0
+        """This many checks have failed in a row."""
 
     def _run(self) -> None:
         checked: object = None
@@ -74,14 +83,28 @@ class Watcher(Background):
             try:
                 use = self._use()
                 state = (use, self._stamps())
-                if use is not None and (state != checked or time.monotonic() >= due):
+                is_due = state != checked or time.monotonic() >= due or 0 < self._failures < FAILURES
+                if use is not None and is_due:
                     checked = state
                     due = time.monotonic() + CHECK_SECONDS
                     self.trouble = self._check(use)
-            except Refusal as error:  # This says nothing about mail, so the last result stands.
-                log.debug("Postfix was not checked: %s", error)
-            except Exception:
+                    self.failure = ""
+                    self._failures = 0
+            except Refusal as error:
+                self._note_failure(error.message)
+            except Exception as error:
                 log.exception("the check of Postfix has failed")
+                self._note_failure(f"the check of Postfix has failed with {type(error).__name__}; see the node's log")
+
+    def _note_failure(self, cause: str) -> None:
+        """Count a check that could not run. That says nothing about mail, so the last result stands."""
+        log.debug("Postfix was not checked: %s", cause)
+        self._failures += 1
+        if self._failures >= FAILURES:
+            self.failure = (
+                f"{cause}; a setting that loses mail would go unnoticed "
+                "(mend what `raftcluster postfix check` reports when the node's user runs it there)"
+            )
 
     def _check(self, use: PostfixUse) -> str:
         from raftcluster.mail.postfix.api import findings_in  # A node that Postfix cannot use needs none of the rules.
@@ -97,8 +120,8 @@ class Watcher(Background):
         return f"{errors[0].setting}{more}: {errors[0].problem} `raftcluster postfix check` names the remedy."
 
     def _stamps(self) -> list[int] | None:
-        """Return the times at which main.cf and master.cf were changed, or None if one is missing."""
+        """Return when main.cf and master.cf last got another content, owner or mode, or None if one is missing."""
         try:
-            return [os.stat(self._directory / name).st_mtime_ns for name in ("main.cf", "master.cf")]
+            return [os.stat(self._directory / name).st_ctime_ns for name in ("main.cf", "master.cf")]
         except OSError:
             return None

@@ -1,0 +1,20 @@
+"""The alarm of a member that has no mark, and so is not protected against founding a second cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from raftcluster.extension import Extension
+
+
+class MarkAlarm(Extension):
+    """Raises the alarm `mark` for as long as the node runs, since a mark is written only before the node starts."""
+
+    name = "raftcluster-mark"
+
+    def __init__(self, failure: str) -> None:
+        """`failure` says why the mark could not be written, and what helps."""
+        self._failure = failure
+
+    def alarms(self) -> Mapping[str, str]:
+        return {"mark": self._failure}
