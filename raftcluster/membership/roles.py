@@ -33,7 +33,7 @@ from raftcluster.membership.generations import busy, endorsement_needed
 from raftcluster.membership.manifests import is_endorsed
 from raftcluster.membership.member_commands import store_invitation
 from raftcluster.membership.records import Member, rejected
-from raftcluster.membership.removal import DOWN_REMEDY, Quorum, change_under_way
+from raftcluster.membership.removal import DOWN_REMEDY, Quorum, change_under_way, check_nobody_away
 from raftcluster.membership.tables import (
     DEMOTING,
     FACTS,
@@ -59,6 +59,8 @@ def invitation_verb(observer: bool) -> str:
 def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -> None:
     """Raise `Rejected` if too few members are up, as this node sees it, to give `member` this role."""
     names = {each.node_id: each.name for each in view.members.values()}
+    if member.role != "learner":  # A change that is under way may always be taken back.
+        check_nobody_away(view, quorum, "a change of role")
     if role == "voter":
         quorum.check_quorum(member.name, names)
         if member.role == "observer" and member.node_id not in quorum.up:

@@ -201,7 +201,7 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
         cluster.nodes[0].config.set("x", 1)
         eventually(lambda: cluster.nodes[0].config.get("x") == 1)
         cluster.stop(1)
-        with pytest.raises(Unavailable):
+        with pytest.raises(Unavailable, match="`backup --local` writes what this node has"):
             cluster.nodes[0].backup(tmp_path / "file", deadline=0.5)
         assert not (tmp_path / "file").exists()
         found = cluster.nodes[0].backup(tmp_path / "file", consistency="local")

@@ -228,7 +228,9 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
         def ask(name: str, origin: str = "", asker: Roster = roster) -> protocol.FormingAnswer:
             return protocol.ask(asker, roster.hosts["mx1"], origin, protocol.Question("mail", "", name, True))
 
-        assert "mx4 is not on its list" in ask("mx4").text
+        unlisted = ask("mx4").text
+        assert "mx4 is not on its list" in unlisted
+        assert "to --observers if it is not to vote" in unlisted
         assert "it sees this host as 127.0.0.2" in ask("mx2", "127.0.0.2").text
         assert ask("mx1").text == "a member with the name mx1 is running"
         with pytest.raises(Rejected, match="the secrets differ"):

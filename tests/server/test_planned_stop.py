@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from raftcluster import Node, NodeHealth, Rejected, Service, Unavailable
+from raftcluster import Node, NodeHealth, Rejected, Service, Unavailable, testing
 from raftcluster.consensus import messages
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine import copies
@@ -87,6 +87,8 @@ def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two
         node.wait_ready(0.1)
     alarm = eventually(lambda: node.status()["alarms"].get("no-quorum"))
     assert f"{partner} is down. {node.name} gave up its vote when it stopped" in alarm
+    with pytest.raises(Unavailable, match="if that lasts, there is no quorum"):
+        node.config.set("refused", 1, deadline=0.3)
 
     two.start(1 - away)
     eventually(lambda: voters(node) == 2)
@@ -113,6 +115,25 @@ def test_what_needs_both_hosts_is_refused_or_waits_until_the_other_is_back(
         two.start(1)
         eventually(lambda: node.members.get(away).generation > before)
     eventually(two.settled)
+
+
+def test_no_role_changes_while_a_host_is_away() -> None:
+    with testing.Cluster(2, observers=1) as cluster:
+        staying = cluster[0]
+        away = cluster[1].name
+        observer = cluster[2].name
+        assert cluster[1].give_up_vote()
+        cluster.stop(1)
+        refusal = f"{away} has given up its vote for a stop, and a change of role needs both hosts"
+        with pytest.raises(Rejected, match=refusal):
+            staying.members.set_role(observer, "voter")
+        with pytest.raises(Rejected, match=refusal):
+            staying.members.set_role(away, "observer")
+        assert staying.members.get(observer).role == "observer"
+
+        cluster.start(1)
+        eventually(lambda: voters(staying) == 2)
+        assert staying.members.set_role(observer, "voter").role == "voter"
 
 
 @pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])

@@ -26,6 +26,7 @@ from raftcluster.storage.ports import TableStore
 SECONDS: Final = 30.0
 """The time limit of the checkpoint: the disk may be slow, or a snapshot from the leader in transfer."""
 PAUSE_SECONDS: Final = 0.01
+_LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
 
 
 def content(
@@ -51,7 +52,13 @@ def content(
             `deadline` seconds.
     """
     end = time.monotonic() + deadline
-    view = runtime.query("cluster", ClusterView.read, consistency=consistency, deadline=deadline)
+    try:
+        view = runtime.query("cluster", ClusterView.read, consistency=consistency, deadline=deadline)
+    except Unavailable as error:
+        if consistency == "local":
+            raise
+        remedy = "; ".join(filter(None, [error.remedy, _LOCAL_REMEDY]))
+        raise Unavailable(error.message, subject=error.subject, remedy=remedy) from error
     facts = facts_of(view)
     if view.destruction is not None:
         raise Rejected("the cluster is being destroyed", subject=facts.name)
