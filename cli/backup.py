@@ -256,7 +256,10 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
         f"{done.generation}); start it with: {serve_command(app)}"
     )
     rejoin = f"raftcluster rejoin --invited ADDRESS{as_typed(app)}"
-    others = [f"{name} has to join again: raftcluster invite {name}, then there {rejoin}" for name in done.removed]
+    others = []
+    for name in done.removed:
+        role = " --observer" if name in done.observers else ""
+        others.append(f"{name} has to join again: raftcluster invite {name}{role}, then there {rejoin}")
     by_itself = ["a host with RAFTCLUSTER_PEERS joins by itself once its data directory is empty"] if others else []
     if done.possible_loss:
         progress(f"warning: {done.possible_loss}")

@@ -61,7 +61,10 @@ _STAYING: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOI
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
-_INVITE: Final = "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited"
+_INVITE: Final = (
+    "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited; "
+    "a host that is not to vote needs invite --observer"
+)
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), _INVITE),

@@ -274,8 +274,11 @@ class Reconciler(Background):
         if view.destruction is not None:
             self._destroying_since = self._destroying_since or now
         me = self._host.id
-        decides_alone = status.voters == {me}  # The other of two voters may have given up its vote for a stop.
-        if (decides_alone or has_majority(view, [me, *self._trust.peers], [me, *linked])) and status.led:
+        # While one of two voters has given up its vote for a stop, the other is a majority, also for the observers.
+        decides_alone = status.voters == {me}
+        reaches_only_voter = bool(view.away(status.voters)) and status.voters <= set(linked)
+        reaches_majority = has_majority(view, [me, *self._trust.peers], [me, *linked])
+        if (decides_alone or reaches_only_voter or reaches_majority) and status.led:
             self._isolated_since = None
         elif self._isolated_since is None:
             self._isolated_since = now

@@ -136,6 +136,26 @@ def test_no_role_changes_while_a_host_is_away() -> None:
         assert staying.members.set_role(observer, "voter").role == "voter"
 
 
+def test_an_observer_names_the_host_that_goes_on_alone_and_is_invited_as_one_after_a_recovery(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
+    monkeypatch.setattr(limits, "ALARM_HOLD_SECONDS", 0.2)
+    with Cluster(tmp_path, 2, observers=1) as cluster:
+        staying = cluster.nodes[0]
+        away = cluster.nodes[1].name
+        observer = cluster.nodes[2]
+        name = staying.facts["cluster"]
+        stop(cluster, 1)
+        monkeypatch.setattr(decisions, "ISOLATED_ALARM_SECONDS", 0.001)
+        eventually(lambda: {"one-copy", "member-down"} <= observer.status()["alarms"].keys())
+        assert f"so {staying.name} has the only copy" in observer.status()["alarms"]["one-copy"]
+        eventually(lambda: "alone" not in observer.status()["alarms"], 10, "the observer is in touch")
+    recovered = run(staying.directory.path, "recover", "--confirm", name)
+    assert f"raftcluster invite {away}, then" in recovered.stdout
+    assert f"raftcluster invite {observer.name} --observer, then" in recovered.stdout
+
+
 @pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])
 def test_either_host_recovers_when_the_other_has_lost_its_disk(two: Cluster, survivor: int) -> None:
     paths = [two.nodes[number].directory.path for number in (0, 1)]

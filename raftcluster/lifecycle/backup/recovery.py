@@ -24,7 +24,7 @@ import uuid
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -60,10 +60,11 @@ _DECISION: Final[dict[str, type]] = {
     "generation": int,
     "revision": int,
     "removed": list,
+    "observers": list,
     "decided_at": int,
     "why": list,
 }
-"""The fields of recover.json. "why" is [author, reason], and missing in files of earlier versions."""
+"""The fields of recover.json. "why" is [author, reason]. Files of earlier versions lack it, and "observers"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +155,8 @@ class Recovered:
     """The names of the members that have to join again."""
     possible_loss: str = ""
     """What was lost if this node had given up its vote for a stop. Otherwise this is empty."""
+    observers: list[str] = field(default_factory=list)
+    """The names among `removed` that were observers. Invite them as observers, or they will vote."""
 
 
 def preview(
@@ -309,12 +312,14 @@ def _decide(
     keystore = Keystore(directory, facts.cluster_id, me)
     if not force and _has_certificate(keystore):
         _check_quorum_lost(view, facts, state, node)
+    others = [each for each in view.live().values() if each.node_id != me]
     decision = {
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
         "generation": max([*keystore.on_disk(), state.last_generation]) + 1,
         "revision": max(view.revision, keystore.trust().revision) + 1,
-        "removed": sorted(each.name for each in view.live().values() if each.node_id != me),
+        "removed": sorted(each.name for each in others),
+        "observers": sorted(each.name for each in others if each.role == "observer"),
         "decided_at": int(time.time()),
         "why": why,
     }
@@ -328,7 +333,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
     stored = read_object(file)
     if stored is None:
         return None
-    decision = {"why": ["", ""], **stored}
+    decision = {"why": ["", ""], "observers": [], **stored}
     try:
         if any(type(decision[name]) is not kind for name, kind in _DECISION.items()):
             raise ValueError("a field is of another kind")
@@ -448,7 +453,18 @@ def _carry_out(
             reason=reason,
         )
     directory.remove(RECOVER)
-    return Recovered(facts.name, facts.cluster_id, former.cluster_id, node["name"], me, generation, index, removed)
+    observers = list(decision["observers"])
+    return Recovered(
+        facts.name,
+        facts.cluster_id,
+        former.cluster_id,
+        node["name"],
+        me,
+        generation,
+        index,
+        removed,
+        observers=observers,
+    )
 
 
 def _origin(decision: dict[str, Any], name: str, index: int) -> Any:
