@@ -88,6 +88,8 @@ class Exclusions:
         The alarms are about present members, so an alarm ends when its member is removed.
         """
         evidence = self.rollback_detector.evidence
+        if not (evidence.excluded or evidence.forked or self.table_comparer.undecided):
+            return {}
         names = self._names()
         texts: dict[str, list[str]] = {}
         for member, name in names.items():

@@ -59,10 +59,6 @@ class Catalog:
         row = tables.get(FACTS, _KEY)
         return Catalog() if row is None else _CATALOG.decode(unpack(row))
 
-    def has(self, announcement: Announcement) -> bool:
-        """Return whether the catalog has the announcement's members and signatures already."""
-        return self.members == announcement.members and self.announced.get(announcement.node) == announcement.versions
-
     def add(self, announcement: Announcement, tables: Tables) -> None:
         """Record the announcement, enable what all members have now, and store the catalog."""
         if not self._is_compatible(announcement):

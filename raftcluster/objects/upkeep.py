@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
@@ -15,8 +17,9 @@ from raftcluster.objects.rows import ObjectRows
 from raftcluster.objects.screening import Screening
 
 OBJECT_UPKEEP_SECONDS: Final = 0.25
-"""A node looks for expired rows and for changed members at this interval."""
-
+"""A leader looks for expired rows at this interval, and every node at the catalogs that still lack an announcement."""
+SETTLED_SECONDS: Final = 10.0
+"""A node reads complete catalogs at this interval, and whenever the members may have changed."""
 
 log = logging.getLogger("raftcluster.objects")
 
@@ -52,6 +55,8 @@ class ObjectUpkeep(Background):
         self._is_leader = is_leader
         self._screenings: dict[str, Screening] = {}
         """The screening of each object by its name. A host that has no log needs none."""
+        self._incomplete: set[str] = set()
+        """When the catalogs of these objects were last read, a member had not announced the running version."""
         host.on_apply("cluster", lambda index: self.wake())  # The members may have changed.
 
     def announce(self) -> bool:
@@ -80,11 +85,19 @@ class ObjectUpkeep(Background):
         self._for_each_object(self._sweep)
 
     def _run(self) -> None:
+        announce_at = 0.0
+        woken_at = time.monotonic()
         while not self._closed.is_set():
-            self.announce()
+            if time.monotonic() >= announce_at:
+                defers_to_leader = time.monotonic() - woken_at < SETTLED_SECONDS
+                is_done = self._for_each_object(partial(self._announce, defers_to_leader=defers_to_leader))
+                is_settled = is_done and self._incomplete.isdisjoint(self._running())
+                announce_at = time.monotonic() + SETTLED_SECONDS if is_settled else 0.0
             self._sweep_all()
-            self._wake.wait(OBJECT_UPKEEP_SECONDS)
-            self._wake.clear()
+            if self._wake.wait(OBJECT_UPKEEP_SECONDS):
+                self._wake.clear()
+                announce_at = 0.0
+                woken_at = time.monotonic()
 
     def _running(self) -> list[str]:
         """Return the names of the objects that run now.
@@ -115,20 +128,30 @@ class ObjectUpkeep(Background):
                 is_done = False
         return is_done
 
-    def _announce(self, name: str) -> None:
+    def _announce(self, name: str, *, defers_to_leader: bool = False) -> None:
+        """Update the catalog if it does not show this program's class or the present members.
+
+        With `defers_to_leader`, a follower does not announce a mere change of the members. If all did, each node would
+        rewrite each catalog once for every member.
+        """
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
         self._note(name, catalog)
-        # A local read is enough to see that nothing has changed, which is the usual case.
-        if not catalog.has(self._announcement(name, "local")):
-            announcement = self._announcement(name, "linearizable")
-            self._host.propose(name, [ANNOUNCE, ANNOUNCEMENT.encode(announcement)])
-
-    def _announcement(self, name: str, consistency: Consistency) -> Announcement:
+        if self._running_version(name) in catalog.enabled:
+            self._incomplete.discard(name)
+        else:
+            self._incomplete.add(name)
         versions = {version: definition.signatures for version, definition in self._definitions[name].items()}
-        members, revision = self._members(consistency)
-        return Announcement(self._host.id, versions, members, revision)
+        if catalog.announced.get(self._host.id) == versions:
+            if defers_to_leader and not self._is_leader():
+                return
+            members, _ = self._members("local")  # That is enough to see that nothing has changed, as is usual.
+            if catalog.members == members:
+                return
+        members, revision = self._members("linearizable")
+        announcement = Announcement(self._host.id, versions, members, revision)
+        self._host.propose(name, [ANNOUNCE, ANNOUNCEMENT.encode(announcement)])
 
     def _sweep(self, name: str) -> None:
-        is_due = self._is_leader() and self._host.query(name, lambda tables, time: ObjectRows(tables, time).due(1))
+        is_due = self._is_leader() and self._host.query(name, lambda tables, now: ObjectRows(tables, now).due(1))
         while is_due and not self._closed.is_set():
             is_due = self._host.propose(name, [SWEEP, None])
