@@ -180,6 +180,9 @@ class Links(Protocol):
     def describe(self, about: Mapping[str, Value]) -> None:
         """Replace these fields of the hello, for new connections."""
 
+    def set_unhurried(self, peers: Collection[str]) -> None:
+        """Name the peers whose links nothing waits for. They are dialled in turns, and all others at once."""
+
     def relink(self, peers: Collection[str]) -> None:
         """Replace the links to `peers` by ones with the current identity.
 

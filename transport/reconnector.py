@@ -22,6 +22,7 @@ from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.transport import sockets
 from raftcluster.transport.connect import NoReverseLink
+from raftcluster.transport.dial_turns import DialTurns
 from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
@@ -42,13 +43,16 @@ class Reconnector:
         label: Callable[[], str] | None = None,
         *,
         delay: float = 0.0,
+        turns: DialTurns | None = None,
     ) -> None:
         """`label` returns the peer's present name and address, for the log.
 
-        For `delay` seconds the peer may dial first.
+        For `delay` seconds the peer may dial first. `turns` is shared by all reconnectors of a node.
         """
+        self._turns = turns or DialTurns()
         self._delay = delay
-        self._turn_at = time.monotonic() + delay
+        self._peers_lead_until = time.monotonic() + delay
+        """Until this time only the peer dials."""
         self._accepted: PeerConnection | None = None
         """The link, if the peer has opened it."""
         self._label = label or (lambda: node_id)
@@ -102,7 +106,8 @@ class Reconnector:
         """The link over `connection` has ended after `lived` seconds. Thread: tick."""
         with self._condition:
             if connection is self._accepted:
-                self._accepted, self._turn_at = None, time.monotonic() + self._delay
+                self._accepted = None
+                self._peers_lead_until = time.monotonic() + self._delay
                 if not self._dialling:
                     self._dial_again(lived)
             elif not self._dialling and connection is self._newest:
@@ -170,11 +175,18 @@ class Reconnector:
                 self._back_off(longest)
 
     def _wait_until_due(self) -> bool:
-        """False when the thread is to end."""
+        """Wait until a dial is wanted and may begin. Returns False when the thread is to end."""
+        turn_at = None
         with self._condition:
             while not self._stopping:
-                pause = max(self._not_before, self._turn_at) - time.monotonic()
+                now = time.monotonic()
+                pause = max(self._not_before, self._peers_lead_until) - now
                 is_wanted = self._wanted and self._accepted is None
+                if not is_wanted:
+                    turn_at = None
+                elif pause <= 0:
+                    turn_at = turn_at or self._turns.take(self.node_id, now)
+                    pause = turn_at - now
                 if is_wanted and pause <= 0:
                     self._wanted = self._hurried = False
                     self._dialling, self._relink = True, None

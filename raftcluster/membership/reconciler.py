@@ -312,6 +312,8 @@ class Reconciler(Background):
     def _configure_links(self, view: ClusterView) -> None:
         """Link with exactly the members in the tables. The links of a removed member close here."""
         self._links.describe({"products": view.products})
+        observers = view.observers()
+        self._links.set_unhurried(observers if self._host.id in observers else ())
         if view.facts is None or view.revision < self._trust.revision or self._host.id not in view.live():
             return
         wanted = {

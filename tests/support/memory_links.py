@@ -162,6 +162,9 @@ class MemoryMesh:
 
     def describe(self, about: Mapping[str, object]) -> None: ...
 
+    def set_unhurried(self, peers: Collection[str]) -> None:
+        """Do nothing, because these links are not dialled."""
+
     def relink(self, peers: Collection[str]) -> None:
         """Replace these links at the next step."""
         for peer in self.ends.keys() & peers:
