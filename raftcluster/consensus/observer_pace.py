@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import Final
 
-OBSERVER_SECONDS: Final = 0.1
+OBSERVER_SECONDS: Final = 0.2
 """An observer without callers gets an append after this long. It needs no heartbeats, since it never campaigns."""
+QUIET_SECONDS: Final = 0.005
+"""A round waits until nothing has been committed for this long, so that the callers of a commit are answered first."""
 OBSERVER_ENTRIES: Final = 16
-"""It gets one sooner after this many entries. Even the largest ones then fit its link's queue and the kept log."""
+"""A round comes sooner after this many entries. Even the largest ones then fit a link's queue and the kept log."""
 
 
 class ObserverPace:
@@ -24,6 +26,9 @@ class ObserverPace:
         """At this time all observers are due."""
         self._round_index = 0
         """The log ended here when all observers were last due."""
+        self._commit_index = 0
+        self._committed_at = float("-inf")
+        """At this time the commit index was first seen at `_commit_index`."""
         self._awaited: dict[str, int] = {}
         """Maps an observer to the last index for which a caller there waits."""
         self._told: dict[str, int] = {}
@@ -35,8 +40,12 @@ class ObserverPace:
 
     def take_due(self, observers: Set[str], now: float, last_index: int, commit_index: int) -> Set[str]:
         """Return those of the `observers` that are due. The caller must send each of them an append now."""
-        # A round takes a while. So it lets an entry that is in flight be committed first, unless that takes long.
-        round_at = self._round_at if commit_index == last_index else self._round_at + OBSERVER_SECONDS / 2
+        if commit_index != self._commit_index:
+            self._commit_index = commit_index
+            self._committed_at = now
+        # A round takes a while. So it waits for a moment in which no caller does, unless that is long in coming.
+        is_quiet = commit_index == last_index and now - self._committed_at >= QUIET_SECONDS
+        round_at = self._round_at if is_quiet else self._round_at + OBSERVER_SECONDS / 2
         if now >= round_at or last_index - self._round_index >= OBSERVER_ENTRIES:
             self._round_at = now + OBSERVER_SECONDS
             self._round_index = last_index

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftcluster.consensus.observer_pace import OBSERVER_ENTRIES, OBSERVER_SECONDS
+from raftcluster.consensus.observer_pace import OBSERVER_ENTRIES, OBSERVER_SECONDS, QUIET_SECONDS, ObserverPace
 from raftcluster.consensus.operations import Operation
 from tests.simulation.lab import GuardedLab
 
@@ -76,3 +76,10 @@ def test_a_member_that_still_votes_is_served_as_a_voter(lab: GuardedLab) -> None
     lab.nodes["n1"].engine.set_observers(["n2", "n3"])
     commit(lab, "n1")
     assert not lab.nodes["n1"].engine.is_observer("n2")
+
+
+def test_a_round_that_is_due_lets_the_callers_of_a_commit_be_answered_first() -> None:
+    pace = ObserverPace()
+    assert pace.take_due({"o1"}, 0.0, last_index=1, commit_index=1) == {"o1"}
+    assert not pace.take_due({"o1"}, OBSERVER_SECONDS, last_index=2, commit_index=2)
+    assert pace.take_due({"o1"}, OBSERVER_SECONDS + 2 * QUIET_SECONDS, last_index=2, commit_index=2) == {"o1"}
