@@ -64,7 +64,7 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
         work = Path(name).resolve()
         work.chmod(0o711)  # Servers that refuse to run as root have to reach their data.
         results = Results(commit(), machine(work), options.seconds, options.seed)
-        window = Window(0, options.seconds, options.warm_up, work / "mail", options.profile)
+        window = Window(0, options.seconds, options.warm_up, work / "mail", options.profile, options.seed)
         mail.write_origins(window.mail, options.seed)
         print(f"{results.machine}. Samples go to {file}.", flush=True)
         for case, sample in rounds.measure(chosen, options.rounds, window, work / "data"):

@@ -162,13 +162,22 @@ def shares(total: int, parts: int) -> list[int]:
     return [total // parts + (part < total % parts) for part in range(parts)]
 
 
-def create(directory: str, listen: str, first: str, token: str, machines: Sequence[StateMachine] = ()) -> None:
+def create(
+    directory: str,
+    listen: str,
+    first: str,
+    token: str,
+    machines: Sequence[StateMachine] = (),
+    advertise: str | None = None,
+) -> None:
     """Make a node's directory: that of a new cluster, or with a token that of a member."""
     name = Path(directory).name
     if token:
-        raftcluster.join(directory, address=first, token=token, node=name, listen=listen, machines=machines)
+        raftcluster.join(
+            directory, address=first, token=token, node=name, listen=listen, advertise=advertise, machines=machines
+        )
     else:
-        raftcluster.init(directory, cluster="benchmark", node=name, listen=listen)
+        raftcluster.init(directory, cluster="benchmark", node=name, listen=listen, advertise=advertise)
 
 
 def invite(invitation: Callable[[str], object], name: str) -> str:

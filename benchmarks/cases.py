@@ -41,6 +41,12 @@ def groups(baseline: Path | None, release: str) -> dict[str, list[Case]]:
         tuned = (partial(PySyncObj, work=work, settings=tuning) for tuning in TUNINGS)
         return case(f"pysyncobj-{work}", f"PySyncObj {label}, not durable", 256, *tuned)
 
+    def twins(name: str, label: str, layout: partial[Served]) -> list[Case]:
+        return [
+            case(name, label, 64, layout),
+            case(f"base-{name}", f"{release}: {label}", 64, partial(layout, python=baseline)),
+        ]
+
     many = partial(Embedded, call="check_many")
     return {
         "targets": [
@@ -48,6 +54,8 @@ def groups(baseline: Path | None, release: str) -> dict[str, list[Case]]:
             case("serve", "**`serve`, as installed**", 64, Served),
             case("base-serve", f"{release}: `serve`, as installed", 64, partial(Served, python=baseline)),
             case("serve-plain", "`serve` without the extension", 64, partial(Served, extension=False)),
+            *twins("serve-random", "`serve`, 1,000 random arrivals a second", partial(Served, rate=1000)),
+            *twins("serve-delay", "`serve`, 1 ms between the nodes", partial(Served, delay_ms=1)),
             *pair(1),
             *pair(256),
             case("submit-plain", f"`submit` without the extension, {BARE}", 256, partial(Embedded, extension=False)),
@@ -95,6 +103,9 @@ RATIOS: Final = (
     Ratio("serve", "postgrey", 3, 8),
     Ratio("serve", "postgrey", 1, 0.3, figure="p99_ms"),
     Ratio("serve", "base-serve"),
+    Ratio("serve-random", "base-serve-random", 1, figure="p50_ms"),
+    Ratio("serve-random", "base-serve-random", 1, figure="p99_ms"),
+    Ratio("serve-delay", "base-serve-delay", 1),
     Ratio("serve-plain", "postgrey"),
     Ratio("serve-plain", "serve"),
     Ratio("submit-1", "base-1", 0.7, 1),

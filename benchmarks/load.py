@@ -38,6 +38,8 @@ class Window:
     mail: Path
     profiler: str = ""
     """A command that runs for each server during the measured time, with `{pid}` and `{name}` filled in."""
+    seed: int = 1
+    """The seed of arrivals at random times."""
 
 
 @dataclass

@@ -44,7 +44,7 @@ def judge(ratio: Ratio, rows: Mapping[str, Row]) -> tuple[str, str]:
     """The ratio with its range, and the verdict on its target. A failed check on either side misses the target."""
     ours, theirs = rows[ratio.case], rows[ratio.against]
     found = ours.ratios(theirs, ratio.figure)
-    figure, sign = ("", "≥") if ratio.figure == "rate" else ("p99: ", "≤")
+    figure, sign = ("", "≥") if ratio.figure == "rate" else (f"{ratio.figure.removesuffix('_ms')}: ", "≤")
 
     def verdict(bound: float) -> str:
         is_met = not ours.errors + theirs.errors and ratio.is_within(statistics.median(found), bound)

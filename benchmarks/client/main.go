@@ -1,4 +1,4 @@
-// Command client is the native load client of all rivals: a closed loop of greylist checks.
+// Command client is the native load client of all rivals: greylist checks in a closed loop, or at random times.
 //
 // One run measures one case: it prints "begin" when the measured time begins and "end" when it ends, so that the caller can
 // read the servers' counters, then one JSON line. What a check is on each peer stands in its
@@ -41,12 +41,10 @@ type checker interface {
 
 var peers = map[string]peer{"etcd": openEtcd, "redis": openRedis, "valkey": openValkey, "postgres": openPostgres, "policy": openPolicy}
 
-// loop keeps one check in flight until stop is set; what is answered within the measured time counts.
-func loop(c checker, mail *stream.Stream, tally *stream.Tally, measuring, stop *atomic.Bool) {
-	for !stop.Load() {
-		next := mail.Next()
-		begun := time.Now()
-		passed, err := c.check(begun.Add(requestTimeout), next)
+// loop makes the checks of one caller until the run ends; what is answered within the measured time counts.
+func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stream.Tally, measuring *atomic.Bool) {
+	for begun, isDue := next(caller); isDue; begun, isDue = next(caller) {
+		passed, err := c.check(begun.Add(requestTimeout), mail.Next())
 		if measuring.Load() {
 			tally.Add(time.Since(begun).Microseconds(), passed, err)
 		}
@@ -83,6 +81,8 @@ func main() {
 	warmUp := flag.Float64("warmup", 0.5, "time before it")
 	file := flag.String("mail", "", "the file that benchmarks/mail.py has written")
 	word := flag.String("word", "", "the beginning of all senders")
+	rate := flag.Float64("rate", 0, "checks a second that arrive at random times; 0: each answer is followed by a check")
+	seed := flag.Int64("seed", 1, "of the random times")
 	flag.IntVar(&o.inFlight, "inflight", 1, "requests in flight")
 	flag.IntVar(&o.connections, "connections", 1, "connections; requests are dealt to them in turn")
 	flag.StringVar(&o.ca, "ca", "", "root certificate")
@@ -106,12 +106,16 @@ func main() {
 
 	var measuring, stop atomic.Bool
 	var running sync.WaitGroup
+	next := atOnce(&stop)
+	if *rate > 0 {
+		next = atRandom(*rate, *seed, len(o.endpoints), &stop)
+	}
 	tallies := make([]stream.Tally, len(checkers))
 	for i := range checkers {
 		running.Add(1)
 		go func(i int) {
 			defer running.Done()
-			loop(checkers[i], mail, &tallies[i], &measuring, &stop)
+			loop(i, checkers[i], next, mail, &tallies[i], &measuring)
 		}(i)
 	}
 	time.Sleep(time.Duration(*warmUp * float64(time.Second)))

@@ -25,13 +25,14 @@ class Servers:
         self.directory = directory
         self.children: list[Child] = []
         self.name_server: Child | None = None
+        self.relay: Child | None = None
 
     def spawn(self, name: str, command: Sequence[object], **options: Any) -> Child:
         self.children.append(Child(name, [*map(str, command)], self.directory / f"{name}.log", **options))
         return self.children[-1]
 
     def stop(self) -> None:
-        for child in filter(None, [*self.children, self.name_server]):
+        for child in filter(None, [*self.children, self.name_server, self.relay]):
             child.kill()  # A clean close would spend seconds on tables that are thrown away.
 
 

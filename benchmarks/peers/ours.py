@@ -46,6 +46,17 @@ def _start_name_server(servers: Servers) -> str:
     return f"127.0.0.1:{port}"
 
 
+def _start_relay(servers: Servers, targets: list[str], delay_ms: float) -> list[str]:
+    """Give them a relay that delays each direction. Returns the addresses at which it leads to the `targets`."""
+    ports = free_ports(len(targets))
+    addresses = [f"127.0.0.1:{port}" for port in ports]
+    routes = [f"{address}={target}" for address, target in zip(addresses, targets, strict=True)]
+    command = [str(client.build("relay")), "-delay", f"{delay_ms}ms", *routes]
+    servers.relay = Child("relay", command, servers.directory / "relay.log")
+    client.wait_for_port(servers.relay, ports[-1])
+    return addresses
+
+
 def _complete(sample: Sample, directory: Path, extension: str) -> Sample:
     sample.table_bytes = allocated_bytes(directory / NAMES[0] / "tables")
     sample.warning = "" if extension == IN_USE else f"the extension is {extension}"
@@ -55,21 +66,36 @@ def _complete(sample: Sample, directory: Path, extension: str) -> Sample:
 class Served(Servers):
     """`raftcluster serve` with its defaults, asked at all nodes over Postfix's policy protocol.
 
-    `python` may be that of another checkout, whose command then runs the nodes.
+    Args:
+        python: The interpreter of another checkout, whose command then runs the nodes.
+        extension: Whether the nodes use the C extension.
+        rate: Checks a second that arrive at random times. Without it, each answer is followed by the next check.
+        delay_ms: How long bytes travel from one node to another.
     """
 
-    def __init__(self, directory: Path, *, python: Path | None = None, extension: bool = True) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        python: Path | None = None,
+        extension: bool = True,
+        rate: float = 0,
+        delay_ms: float = 0,
+    ) -> None:
         super().__init__(directory)
         self._program = Path(python or sys.executable).with_name("raftcluster")
         self._has_extension = extension
+        self._rate = rate
+        self._delay_ms = delay_ms
 
     def start(self) -> None:
         name_server = _start_name_server(self)
-        addresses = _addresses(2 * NODES)
-        self._policy = addresses[NODES:]
-        for name, listen, policy in zip(NAMES, addresses, self._policy, strict=False):
+        addresses = _addresses(NODES)
+        advertised = _start_relay(self, addresses, self._delay_ms) if self._delay_ms else addresses
+        self._policy = _addresses(NODES)
+        for name, listen, advertise, policy in zip(NAMES, addresses, advertised, self._policy, strict=True):
             token = eventually(partial(self._invite, name), START_SECONDS, "a token") if self.children else ""
-            caller.create(str(self.directory / name), listen, addresses[0], token)
+            caller.create(str(self.directory / name), listen, advertised[0], token, advertise=advertise)
             options = ["--policy", f"inet:{policy}", "--nameserver", name_server]
             environment = _environment(extension=self._has_extension)
             self.spawn(name, [self._program, "-C", self.directory / name, "serve", *options], env=environment)
@@ -94,7 +120,9 @@ class Served(Servers):
         return False
 
     def measure(self, window: Window) -> Sample:
-        sample = client.measure(window, "policy", self._policy, self)
+        sample = client.measure(
+            window, "policy", self._policy, self, "-rate", str(self._rate), "-seed", str(window.seed)
+        )
         return _complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
 
 
