@@ -92,8 +92,8 @@ class Served(Servers):
         name_server = _start_name_server(self)
         addresses = _addresses(NODES)
         advertised = _start_relay(self, addresses, self._delay_ms) if self._delay_ms else addresses
-        self._policy = _addresses(NODES)
-        for name, listen, advertise, policy in zip(NAMES, addresses, advertised, self._policy, strict=True):
+        self.policy_addresses = _addresses(NODES)
+        for name, listen, advertise, policy in zip(NAMES, addresses, advertised, self.policy_addresses, strict=True):
             token = eventually(partial(self._invite, name), START_SECONDS, "a token") if self.children else ""
             caller.create(str(self.directory / name), listen, advertised[0], token, advertise=advertise)
             options = ["--policy", f"inet:{policy}", "--nameserver", name_server]
@@ -121,7 +121,7 @@ class Served(Servers):
 
     def measure(self, window: Window) -> Sample:
         sample = client.measure(
-            window, "policy", self._policy, self, "-rate", str(self._rate), "-seed", str(window.seed)
+            window, "policy", self.policy_addresses, self, "-rate", str(self._rate), "-seed", str(window.seed)
         )
         return _complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
 
