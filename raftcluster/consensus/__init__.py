@@ -12,7 +12,8 @@ This is the contract between these modules, their users and the storage:
 2. A caller's command gets an id and is sent again until its result is known. It is applied at most once, as long as the
    results of its time are kept.
 3. The leader makes one log entry of all operations that wait, stamps it with cluster time, and sends it to its
-   followers before it is durable on its own disk.
+   followers before it is durable on its own disk. A busy leader sends it at once only to a majority and to followers
+   with callers, and to the others within `limits.NOTICE_SECONDS`, or when its commit is overdue: see `follower_pace`.
 4. Term, vote, entries and truncations reach the disk in order. A vote, a request for votes and the acknowledgement of
    an entry are sent only when all records before them are durable. Nothing else waits for a disk.
 5. An entry is committed when it is durable on a majority. The leader counts itself only when its own disk has the
@@ -21,7 +22,7 @@ This is the contract between these modules, their users and the storage:
    command and the stamp alone. `Rejected`, or any other exception, is the command's result on every node alike; only an
    error of this host's disk or memory stops the node, even if the machine catches it.
 7. The node that was asked answers its caller after it has applied the entry itself. Results are not sent. That node
-   learns of the commit at once; in a busy cluster the other followers learn of it with the next entry, or within
+   learns of the commit at once; in a busy cluster the other followers learn of it with their next append, within
    `limits.NOTICE_SECONDS`. Observers without callers learn of it later still: see `observer_pace`.
 8. A checkpoint stores the tables with the index, term, entry, voters and stamp that they belong to, in one transaction.
    The log is cut only behind a durable checkpoint, and after a restart the tables win over the log.

@@ -1,0 +1,191 @@
+"""A busy leader serves a majority first, and a follower that is slow, frozen or dead hardly delays a commit."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+
+import pytest
+
+from raftcluster.consensus.follower_pace import CYCLE_ENTRIES, PATIENCE, PAUSE_SECONDS, RACE_ENTRIES, SPARED_ENTRIES
+from raftcluster.internal import limits
+from tests.simulation.lab import GuardedLab, Message
+
+STEP_SECONDS = 0.00025
+USUAL_STEPS = 4
+"""The answers of a healthy follower take this many steps of the clock."""
+FROZEN = 10**9
+
+
+class Network:
+    """Runs a cluster that n1 leads in small steps of time, and delays the answers of each follower."""
+
+    def __init__(self, size: int = 3) -> None:
+        self.ids = [f"n{number}" for number in range(1, size + 1)]
+        self.lab = GuardedLab(self.ids)
+        self.lab.elect("n1", self.ids[1:])
+        self.lab.flow(self.ids, rounds=8)
+        self.lab.clock.reading_seconds = 0.0
+        self.leader = self.lab.nodes["n1"]
+        self.delays = dict.fromkeys(self.ids[1:], USUAL_STEPS)
+        """The messages of each follower take this many steps to the leader."""
+        self.appends: Counter[str] = Counter()
+        """Counts the appends with entries that each follower has been sent."""
+        self._under_way: dict[str, deque[tuple[int, Message]]] = {follower: deque() for follower in self.delays}
+        self._steps = 0
+
+    def step(self) -> None:
+        lab = self.lab
+        lab.beat("n1", seconds=STEP_SECONDS)
+        self._steps += 1
+        for follower, under_way in self._under_way.items():
+            self.appends[follower] += sum(bool(message.get("entries")) for message in lab.sent["n1", follower])
+            lab.give("n1", follower)
+            lab.tick(follower)
+            under_way.extend((self._steps, message) for message in lab.take(follower, "n1"))
+            while under_way and under_way[0][0] + self.delays[follower] <= self._steps:
+                _, message = under_way.popleft()
+                lab.deliver(follower, "n1", message)
+        assert lab.errors == []
+
+    def wait(self, seconds: float) -> None:
+        for _ in range(round(seconds / STEP_SECONDS)):
+            self.step()
+
+    def call(self, count: int, node: str = "n1") -> list[int]:
+        """Make `count` calls at `node`, one after another, and return the steps that each has taken."""
+        taken = []
+        for _ in range(count):
+            begun = self._steps
+            number = self.lab.command(node)
+            while number not in self.lab.acknowledged:
+                assert self._steps - begun < 1000
+                self.step()
+            taken.append(self._steps - begun)
+        return taken
+
+    def behind(self) -> list[str]:
+        """Return the followers that lack an entry."""
+        last_index = self.leader.journal.last_index
+        return [node for node in self.ids if self.lab.nodes[node].journal.last_index < last_index]
+
+    def call_until_one_is_spared(self) -> None:
+        self.call(4 * RACE_ENTRIES)
+        if not self.behind():
+            self.call(1)
+        assert self.behind() == ["n3"]
+
+
+@pytest.fixture
+def network() -> Network:
+    return Network()
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_a_busy_leader_sends_each_entry_to_a_majority_and_many_at_once_to_the_others(size: int) -> None:
+    network = Network(size)
+    network.call(4 * RACE_ENTRIES)
+    network.appends.clear()
+    assert len(set(network.call(60))) == 1
+    counts = sorted(network.appends.values(), reverse=True)
+    assert counts[: size // 2] == [60] * (size // 2)
+    assert all(60 // (SPARED_ENTRIES + 1) <= count <= 12 for count in counts[size // 2 :])
+
+
+def test_a_leader_with_pauses_spares_no_follower_an_entry(network: Network) -> None:
+    for _ in range(5 * RACE_ENTRIES):
+        network.call(1)
+        assert network.behind() == []
+        network.wait(2 * PAUSE_SECONDS)
+
+
+def test_a_cluster_with_slow_commits_spares_no_follower_an_entry(network: Network) -> None:
+    network.delays = {"n2": 30, "n3": 30}
+    network.call(3 * RACE_ENTRIES)
+    assert network.appends == {"n2": 3 * RACE_ENTRIES, "n3": 3 * RACE_ENTRIES}
+
+
+def test_a_spared_follower_has_applied_everything_a_moment_later(network: Network) -> None:
+    network.call_until_one_is_spared()
+    assert network.leader.pause() <= limits.NOTICE_SECONDS
+    network.wait(limits.NOTICE_SECONDS + STEP_SECONDS)
+    assert network.lab.history("n3") == network.lab.history("n1")
+
+
+@pytest.mark.parametrize("slow", ["n2", "n3"])
+def test_the_quicker_follower_is_served_first(network: Network, slow: str) -> None:
+    [usual] = network.call(1)
+    network.delays[slow] = USUAL_STEPS + 1
+    assert set(network.call(5 * RACE_ENTRIES)) == {usual}
+
+
+@pytest.mark.parametrize("delay", [4 * USUAL_STEPS, FROZEN])
+def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(network: Network, delay: int) -> None:
+    [usual] = network.call(1)
+    network.call_until_one_is_spared()
+    network.delays["n2"] = delay
+    taken = sorted(network.call(5 * RACE_ENTRIES))
+    assert taken.pop() <= (PATIENCE + 1) * usual
+    assert set(taken) == {usual}
+
+
+def test_the_leader_wakes_up_for_an_overdue_commit(network: Network) -> None:
+    [usual] = network.call(1)
+    network.call_until_one_is_spared()
+    network.lab.command("n1")
+    network.step()
+    assert network.leader.pause() <= PATIENCE * usual * STEP_SECONDS
+
+
+def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(network: Network) -> None:
+    [usual] = network.call(1)
+    network.call_until_one_is_spared()
+    network.delays["n2"] = USUAL_STEPS + 2
+    network.call(CYCLE_ENTRIES)
+    assert set(network.call(2 * RACE_ENTRIES)) == {usual}
+
+
+def test_a_follower_without_a_link_delays_no_commit(network: Network) -> None:
+    [usual] = network.call(1)
+    network.call_until_one_is_spared()
+    network.lab.unlink("n1", "n2")
+    assert set(network.call(3 * RACE_ENTRIES)) == {usual}
+
+
+def test_a_follower_with_callers_is_not_spared_and_stands_in_for_another(network: Network) -> None:
+    [usual] = network.call(1, "n3")
+    assert set(network.call(60, "n3")) == {usual}
+    assert network.appends["n3"] == 61
+    assert network.appends["n2"] < 40
+
+
+def test_a_slow_follower_with_callers_does_not_stand_in_for_a_quick_one(network: Network) -> None:
+    network.delays["n3"] = USUAL_STEPS + 2
+    network.lab.nodes["n1"].engine.expedite("n3", 10**6)
+    network.call(40)
+    assert network.appends == {"n2": 40, "n3": 40}
+
+
+def test_a_linearizable_read_at_a_spared_follower_waits_for_no_timer(network: Network) -> None:
+    network.call_until_one_is_spared()
+    follower = network.lab.nodes["n3"]
+    seen: list[int] = []
+    follower.queries.ask(lambda: seen.append(follower.engine.applied), pytest.fail, within=None)
+    network.lab.flow(network.ids, rounds=5, seconds=0.0)
+    assert seen == [network.leader.engine.applied]
+
+
+def test_a_transfer_to_a_spared_follower_waits_for_no_timer(network: Network) -> None:
+    network.call_until_one_is_spared()
+    assert network.leader.leadership.transfer("n3")
+    network.lab.flow(network.ids, rounds=8, seconds=1e-6)
+    assert network.lab.is_leader("n3")
+
+
+def test_what_a_spared_follower_lacks_outlives_the_leader(network: Network) -> None:
+    network.call_until_one_is_spared()
+    lab = network.lab
+    answered = lab.history("n1")
+    lab.crash("n1")
+    lab.flow(["n2", "n3"], rounds=40)
+    assert lab.is_leader("n2")
+    assert lab.history("n3") == answered
