@@ -56,6 +56,10 @@ class Proposal(NamedTuple):
     """The caller waits until this time of `time.monotonic`."""
 
 
+PlainProposal = tuple[str, Value, Completion, bytes | None, float]
+"""The fields of a `Proposal` in a plain tuple, which costs less to make."""
+
+
 class Outage(NamedTuple):
     """A period in which a node hears no leader that commits.
 

@@ -6,7 +6,7 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Rejected
@@ -18,6 +18,8 @@ from raftcluster.objects.rows import HEAD, KEY_BYTES, table_prefix
 
 Upgrades = Mapping[int, Callable[[Any], Any]]
 """Maps a version of the class to the function that converts its values to the next type."""
+
+_VALUE_IN_ROW: Final = slice(HEAD.size, None)
 
 
 class _Upgrade(NamedTuple):
@@ -65,6 +67,8 @@ class TableType:
         ]
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
         """The types in which rows are decoded."""
+        self._scalars = frozenset[type]() if upgrades else self._value.scalars
+        """A stored value of one of these types needs no conversion."""
         self._text_key_prefix = self.prefix + encode_key("")
         self._longest_text_key = KEY_BYTES - len(self._text_key_prefix) if self.key.text in ("Any", "str") else -1
         """An ASCII key of up to this length needs no further check. It is -1 if every key needs one."""
@@ -118,17 +122,19 @@ class TableType:
     def to_row(self, value: object, expiry: int) -> bytes:
         """Return the stored row for a value. `expiry` is in milliseconds of cluster time, and 0 means never."""
         try:
-            row = HEAD.pack(expiry, self._version, expiry) + pack(self._value.encode(value))
+            packed = pack(self._value.encode(value))
         except Mismatch as error:
             raise self._rejected(f"a value of {self.name}: {error}", "pass a value of the table's type") from None
-        if len(row) - HEAD.size > self._max_bytes:
+        if len(packed) > self._max_bytes:
             text = f"a value of {self.name} is longer than {self._max_bytes} bytes"
             raise self._rejected(text, "divide it among several rows")
-        return row
+        return HEAD.pack(expiry, self._version, expiry) + packed
 
     def from_row(self, row: bytes) -> Any:
         """Return the value of a stored row, converted by all upgrades since the version that has written it."""
-        plain = unpack(row[HEAD.size :])
+        plain = unpack(row[_VALUE_IN_ROW])
+        if type(plain) in self._scalars:
+            return plain
         try:
             if not self._upgrades:
                 return self._value.decode(plain)
