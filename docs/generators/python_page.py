@@ -25,8 +25,8 @@ first `a`.
 """
 GROUPS = {
     "Replicated objects": """
-        objects.Replicated objects.command objects.read objects.BoundMethod objects.Table objects.BoundTable
-        objects.StoredAs
+        objects.Replicated objects.command objects.read objects.BoundMethod objects.Batch objects.Table
+        objects.BoundTable objects.StoredAs
         objects.Random objects.Watch objects.AsyncWatch objects.Change objects.NoSuchKey objects.FellBehind once
         Migration
     """,

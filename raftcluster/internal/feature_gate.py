@@ -41,6 +41,7 @@ NO_FEATURES: Final = FeatureTable({})
 
 CORE_FEATURES: Final = FeatureTable(
     {
+        "raftcluster.batches": ["engine rule batch"],
         "raftcluster.id-per-command": ["engine rule id-per-command"],
         "raftcluster.migrations": [],  # Each migration is a feature of its own: see `migration`.
         "raftcluster.observers": [

@@ -75,3 +75,22 @@ def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> Raf
     """
     kind = kinds.get(error.code)
     return error if kind is None else kind(error.message, subject=error.subject, remedy=error.remedy)
+
+
+TEXT_BYTES = (100, 1_200, 400, 800)
+"""A stored rejection's code, message, subject and remedy are cut to these lengths."""
+
+
+def stored_texts(error: Rejected) -> list[str]:
+    """Return the code, message, subject and remedy of a rejection as the cluster stores them.
+
+    They may quote a whole command, so they are cut to `TEXT_BYTES` and made encodable.
+    """
+    texts = (error.code, error.message, error.subject, error.remedy)
+    return [_cut(text, most) for text, most in zip(texts, TEXT_BYTES, strict=True)]
+
+
+def _cut(text: object, most: int) -> str:
+    """Return the beginning of `text` that has at most `most` bytes in UTF-8, and no broken character."""
+    encoded = str(text)[:most].encode("utf-8", "backslashreplace")
+    return encoded[:most].decode("utf-8", "ignore")

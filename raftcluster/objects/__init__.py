@@ -20,6 +20,9 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 4. The method uses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
    `rows` stores them.
 
+A `batch` has many calls of one command. The `batch_sender` sends them in parts, each as one `batch_command`, and the
+node's `batch_gate` enables their feature.
+
 `succession` refuses a next version of a class that would lose data, with `type_changes` and `defaults`.
 `upkeep` is a node's background work. `watch` has the iterators over changes, which read from a `change_cursor`, and
 `twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`, and
@@ -28,6 +31,7 @@ an upgrade.
 """
 
 from raftcluster.internal.cursors import FellBehind
+from raftcluster.objects.batch import Batch
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.encoding import StoredAs
 from raftcluster.objects.methods import BoundMethod, command, read
@@ -41,6 +45,7 @@ from raftcluster.objects.watch import AsyncWatch, Change, Watch
 
 __all__ = [
     "AsyncWatch",
+    "Batch",
     "BoundMethod",
     "BoundTable",
     "Change",

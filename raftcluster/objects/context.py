@@ -15,6 +15,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.aio import AsyncIteration, Iteration
 from raftcluster.internal.confinement import HOST_FAULTS, note_fault
 from raftcluster.internal.host import Completion
+from raftcluster.objects.batch import Sender
 from raftcluster.objects.rows import ObjectRows, Page
 
 _SHALLOW_CALLS: Final = 8
@@ -63,6 +64,9 @@ class Context(Protocol):
         self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
     ) -> None:
         """Send a command without waiting. `callback` gets its result or its error."""
+
+    def batch(self, method: Function) -> Sender:
+        """Return what collects and sends many calls of a command."""
 
     def follow(self, table: str, since: int | None) -> Iteration[Value]:
         """Return an iterator over the table's changes after the number `since`, or from now on with None."""
@@ -139,6 +143,9 @@ class Frame(ObjectRows):
     def submit(
         self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
     ) -> None:
+        raise _cannot_wait(method.name)
+
+    def batch(self, method: Function) -> Sender:
         raise _cannot_wait(method.name)
 
     def follow(self, table: str, since: int | None) -> Iteration[Value]:

@@ -55,6 +55,8 @@ class Replicated:
     """The stored tables of the state machine. All of the class's `Table`s share them."""
     _has_methods = True
     """Each command begins with the name of its method, so that a request id answers for no other."""
+    _takes_batches = True
+    """A command of three items is a batch, which the node hides until its feature is enabled."""
     __upgrades__: ClassVar[Upgrades] = {}
     """The `upgrade=` of the class. A subclass inherits it, as it does that of a table."""
     _definition: ClassVar[Definition]

@@ -47,6 +47,13 @@ class NotingTables:
     def __init__(self, tables: Tables) -> None:
         self.real = tables
         self.writes: Writes = {}
+        self.has_undone = False
+        """If this is True, some of the `writes` have been undone, so only their rows are right and not their values."""
+
+    def undo_writes(self, kept: int) -> None:
+        real: Any = self.real
+        real.undo_writes(kept)
+        self.has_undone = True
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         self.real.put(table, key, value)
@@ -63,13 +70,14 @@ class NotingTables:
 def perform(machine: Any, command: Value, tables: NotingTables, call: MachineCall) -> Value:
     """Call the machine's `apply` or `tick`, and note the outcome in `call`. Returns or raises as they do."""
     tables.writes = {}
+    tables.has_undone = False
     try:
         value = machine.tick(tables, call.time) if call.command is None else machine.apply(command, tables, call.time)
     except BaseException as error:
         if call.command is not None:
             call.result = pack(_failure(error))
         raise
-    call.writes = tables.writes
+    call.writes = {row: tables.real.get(*row) for row in tables.writes} if tables.has_undone else tables.writes
     if call.command is not None:
         try:
             call.result = pack([operations.DONE, value])

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value, unpack, unpack_items
 from raftcluster.consensus import operations
+from raftcluster.objects.batch_command import calls_in, is_batch, method_of
 from raftcluster.testing.agreement import describe_table
 from raftcluster.testing.recording import MachineCall, Recording
 from raftcluster.testing.replayer import Deviation, ReplayAnswer, read_answer, write_job
@@ -211,6 +212,9 @@ def _describe_call(call: MachineCall) -> tuple[str, str]:
         case (method, dict(arguments)):
             listed = ", ".join(f"{name}={reprlib.repr(value)}" for name, value in arguments.items())
             return f"{kind}.{method}", f"{kind}.{method}({listed})"
+    if call.recipe.is_object and is_batch(batch := _unpacked(call.command)):
+        name = f"{kind}.{method_of(batch)}"
+        return name, f"a batch of {name} with the calls {reprlib.repr(list(calls_in(batch)))}"
     if call.command is None:
         return f"{kind}.tick", f"{kind}.tick()"
     return f"{kind}.apply", f"{kind}.apply({reprlib.repr(_unpacked(call.command))})"

@@ -110,6 +110,8 @@ def test_the_snippets_run_from_top_to_bottom(
         assert names["Visits"](node).get("/about") == 1000
         assert names["delivery"].item == "scan" and names["jobs"].get(wait=0) is None
         assert names["left"] == 90 and names["Limits"](node).sent["ben"] == 10
+        assert names["outcomes"] == [40, *names["refused"], 95]
+        assert [type(each) for each in names["refused"]] == [names["OverLimit"]]
         assert asyncio.run(names["handle"]("dora")) == 1
         assert capsys.readouterr().out == "carla 1 False\n"
         mailboxes = names["Mailboxes"](node)

@@ -6,7 +6,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 from dataclasses import dataclass
 from typing import assert_type
 
-from raftcluster import Node, Worker
+from raftcluster import Node, Rejected, Worker
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -58,6 +58,16 @@ async def from_asyncio(limits: Limits) -> None:
     await limits.take.acall("anna", "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     len(await limits.used.acall("anna"))  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     await limits.tkae.acall("anna", 1)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+
+
+async def batches(limits: Limits) -> None:
+    batch = limits.take.batch()
+    batch.add("anna", count=1)
+    batch.add("anna", "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    batch.add("anna")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    assert_type(batch.call(), list[int | Rejected])
+    assert_type(await batch.acall(), list[int | Rejected])
+    print(batch.call()[0] + 1)  # type: ignore[operator]  # pyright: ignore[reportOperatorIssue]
 
 
 def tables(limits: Limits) -> None:

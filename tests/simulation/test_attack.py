@@ -18,7 +18,7 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.messages import TERM_LEAP
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError, Rejected
-from raftcluster.internal import limits
+from raftcluster.internal import limits, machine_parts
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
@@ -243,7 +243,7 @@ def test_what_operations_answer_is_kept_within_bounds(monkeypatch: pytest.Monkey
         ring = lab.nodes[node].applier._ring
         kept = ring._results.values()
         assert sum(map(len, kept)) == ring._bytes <= 20_000 + limits.RESULT_BYTES
-        assert max(map(len, kept)) < sum(operations.TEXT_BYTES) + 100
+        assert max(map(len, kept)) < sum(machine_parts.TEXT_BYTES) + 100
     number = lab.command("n1")
     lab.flow(NODES)
     assert lab.acknowledged[number] and lab.errors == []

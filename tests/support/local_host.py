@@ -51,12 +51,18 @@ class LocalTables:
         self._undo.clear()
 
     def rollback(self) -> None:
-        for table, key, old in reversed(self._undo):
+        self.undo_writes(0)
+
+    def count_writes(self) -> int:
+        return len(self._undo)
+
+    def undo_writes(self, kept: int) -> None:
+        for table, key, old in reversed(self._undo[kept:]):
             if old is None:
                 self.rows[table].pop(key, None)
             else:
                 self.rows[table][key] = old
-        self.begin()
+        del self._undo[kept:]
 
     def image(self) -> bytes:
         """All rows of all tables as bytes: equal images, equal tables."""

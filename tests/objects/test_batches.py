@@ -1,0 +1,376 @@
+"""Many calls of a command in one batch: each has the outcome that it would have by itself."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import dataclass
+from queue import SimpleQueue
+
+import pytest
+
+from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
+from raftcluster.codec import pack
+from raftcluster.internal import limits
+from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.objects import Counter, Dict, Replicated, Table, command, read
+from raftcluster.objects.batch_command import COMMAND_CALLS, FEATURE, batch_command
+from raftcluster.testing import Cluster, ReplicasDiffer
+from tests.objects.hosts import handle
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+PATIENT = 30.0
+
+
+class Overdrawn(Rejected):
+    code = "overdrawn"
+
+
+class Bank(Replicated, name="bank"):
+    errors = (Overdrawn,)
+    balances = Table(int)
+
+    @command
+    def book(self, account: str, amount: int = 1, *, ttl: float | None = None) -> int:
+        balance = self.balances.get(account, 0) + amount
+        self.balances.set(account, balance, ttl=ttl)  # This comes first, so that a rejection has something to undo.
+        if balance < 0:
+            raise Overdrawn(f"{account} lacks {-balance}", subject=account, remedy="pay in")
+        return balance
+
+    @command
+    def echo(self, size: int, ballast: bytes = b"") -> bytes:
+        self.book("echoes")
+        if size == -1:
+            raise ZeroDivisionError("a defect")
+        if size == -2:
+            raise StopIteration
+        return bytes(size)
+
+    @command
+    def draw(self) -> int:
+        return self.random.randint(0, 10**9)
+
+    @read
+    def total(self) -> int:
+        return sum(self.balances.values())
+
+
+class Visits(Counter, name="visits"): ...
+
+
+def filled(method, calls):
+    batch = method.batch()
+    for arguments in calls:
+        batch.add(*arguments)
+    return batch
+
+
+def comparable(outcome):
+    return (type(outcome), outcome.as_dict()) if isinstance(outcome, Rejected) else outcome
+
+
+def one_by_one(method, calls):
+    outcomes = []
+    for arguments in calls:
+        try:
+            outcomes.append(method(*arguments))
+        except Rejected as error:
+            outcomes.append(error)
+    return outcomes
+
+
+def submitted(batch):
+    box = SimpleQueue()
+    batch.submit(lambda outcomes, error: box.put(error or outcomes))
+    return box.get(timeout=PATIENT)
+
+
+def fail_at(host, monkeypatch, number, error, *, is_applied):
+    """Have the host's proposal with this number, counted from 1, end in `error`."""
+    propose = host.propose
+    seen = []
+
+    def failing(*arguments, **named):
+        seen.append(arguments)
+        if len(seen) != number:
+            return propose(*arguments, **named)
+        if is_applied:
+            propose(*arguments, **named)
+        raise error
+
+    monkeypatch.setattr(host, "propose", failing)
+
+
+# ---- on one host in memory
+
+
+def test_outcomes_and_stored_rows_equal_those_of_single_calls():
+    calls = [(f"account{number % 7}", number * 37 % 11 - 6) for number in range(2_500)]
+    bank, host = handle(Bank)
+    other, other_host = handle(Bank)
+    for each in (bank, other):
+        each.balances.watch()
+    outcomes = filled(bank.book, calls).call()
+    assert list(map(comparable, outcomes)) == list(map(comparable, one_by_one(other.book, calls)))
+    assert {type(each) for each in outcomes} == {int, Overdrawn}
+    assert host.tables["bank"].image() == other_host.tables["bank"].image()
+    assert host.proposals < 12
+
+
+def test_calls_may_name_different_parameters_or_none():
+    bank, host = handle(Bank)
+    batch = bank.book.batch()
+    batch.add("anna")
+    batch.add(amount=5, account="anna")
+    batch.add("ben", ttl=10)
+    batch.add("anna", 2)
+    before = host.proposals
+    assert batch.call() == [1, 6, 1, 8]
+    assert host.proposals == before + 1
+    host.advance(11)
+    assert dict(bank.balances.items()) == {"anna": 8}
+    assert len(set(filled(bank.draw, [()] * 5).call())) == 5
+
+
+def test_a_bad_argument_is_refused_where_it_is_added_and_the_others_stay():
+    bank, _ = handle(Bank)
+    batch = filled(bank.book, [("anna", 1)])
+    with pytest.raises(Rejected, match=r"bank\.book: amount: str where int is expected"):
+        batch.add("anna", "one")
+    with pytest.raises(TypeError, match=r"bank\.book: missing a required argument"):
+        batch.add()
+    batch.add("anna", 2)
+    assert len(batch) == 2
+    assert bank.total() == 0
+    assert batch.call() == [1, 3]
+
+
+def test_arguments_are_copied_when_they_are_added():
+    class Lists(Dict[str, list[int]], name="lists"): ...
+
+    lists, _ = handle(Lists)
+    batch = lists.set.batch()
+    reused = []
+    for key in "ab":
+        reused.append(1)
+        batch.add(key, reused)
+    with pytest.raises(Rejected, match="ttl"):
+        batch.add("c", [], ttl=0)
+    assert batch.call() == [None, None]
+    assert dict(lists.items()) == {"a": [1], "b": [1, 1]}
+
+
+def test_an_empty_batch_needs_no_cluster():
+    bank, host = handle(Bank)
+    host.failure = Unavailable("no quorum")
+    assert bank.book.batch().call() == []
+    assert asyncio.run(bank.book.batch().acall()) == []
+    assert submitted(bank.book.batch()) == []
+
+
+def test_a_batch_that_was_sent_is_not_applied_again_and_takes_no_more_calls():
+    bank, _ = handle(Bank)
+    batch = filled(bank.book, [("anna",)])
+    assert batch.call() == [1]
+    assert batch.call() == [1]
+    with pytest.raises(Rejected, match=r"this batch of bank.book has been sent \(make a new one\)"):
+        batch.add("anna")
+    assert bank.total() == 1
+
+
+def test_only_a_command_of_a_handle_has_a_batch():
+    class Nested(Bank, name="nested"):
+        @command
+        def inside(self) -> None:
+            self.book.batch()
+
+    nested, _ = handle(Nested)
+    with pytest.raises(Rejected, match="total is a read"):
+        nested.total.batch()
+    with pytest.raises(Rejected, match="cannot wait for book"):
+        nested.inside()
+    with pytest.raises(Rejected, match="is the state machine"):
+        Nested().book.batch()
+
+
+@pytest.mark.parametrize("send", [lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall())])
+@pytest.mark.parametrize(
+    ("number", "error", "raised"),
+    [
+        (1, Unavailable("no leader"), Unavailable),
+        (1, OutcomeUnknown("no result"), OutcomeUnknown),
+        (2, Unavailable("no leader"), OutcomeUnknown),
+        (3, OutcomeUnknown("no result"), OutcomeUnknown),
+    ],
+)
+def test_an_interrupted_batch_goes_on_where_it_has_stopped(monkeypatch, send, number, error, raised):
+    visits, host = handle(Visits)
+    batch = filled(visits.add, [()] * 2_100)
+    fail_at(host, monkeypatch, number, error, is_applied=isinstance(error, OutcomeUnknown))
+    with pytest.raises(raised, match=error.message):
+        send(batch)
+    assert send(batch) == list(range(1, 2_101))
+    assert visits.get() == 2_100
+
+
+def test_a_repetition_under_once_gets_the_first_outcomes_and_applies_the_rest(monkeypatch):
+    bank, host = handle(Bank)
+    calls = [("anna", -1)] * 700 + [("anna", 1)] * 700
+    request = os.urandom(16)
+    fail_at(host, monkeypatch, 3, OutcomeUnknown("no result"), is_applied=True)
+    with once(request):
+        assert "of 1400 calls of bank.book are known to be done" in str(submitted(filled(bank.book, calls)))
+    for _ in range(2):
+        with once(request):
+            outcomes = filled(bank.book, calls).call()
+            assert bank.book("ben") == 1
+        assert {type(each) for each in outcomes[:700]} == {Overdrawn}
+        assert outcomes[700:] == list(range(1, 701))
+    assert bank.total() == 701
+
+
+def test_one_log_entry_holds_few_calls_however_small_they_are():
+    size = len(pack(batch_command("draw", [{}] * COMMAND_CALLS)))
+    assert limits.ENTRY_BYTES // size * COMMAND_CALLS <= 16_000
+
+
+@pytest.mark.parametrize(
+    "group",
+    [None, [1], [True, {}], [COMMAND_CALLS, {}], [2, {"amount": [1]}], [1, {"amount": ["1"]}], [1, {"other": [1]}]],
+)
+def test_a_command_ends_before_a_malformed_group(group):
+    visits, host = handle(Visits)
+    assert host.propose("visits", ["add.batch", [[1, {}], group, [1, {}]], b""]) == [[1], {}]
+    assert visits.get() == 1
+
+
+# ---- in real nodes
+
+
+def test_nodes_and_workers_send_batches_in_all_three_ways():
+    with Cluster(3, Bank) as cluster:
+        assert FEATURE not in [each.name for each in cluster[0].members.features()]
+        follower = (cluster.leader() + 1) % 3
+        ways = (lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall()), submitted)
+        with Bank(cluster[0], deadline=PATIENT).balances.watch(prefix="watched") as changes:
+            assert filled(Bank(cluster.worker(0), deadline=PATIENT).book, [("watched", 2)]).call() == [2]
+            filled(Bank(cluster[1], deadline=PATIENT).book, [("watched", -3), ("watched", 3)]).call()
+            assert [next(changes).value, next(changes).value] == [2, 5]
+        for number, host in enumerate((cluster[follower], cluster.worker(follower))):
+            for way, send in enumerate(ways):
+                account = f"account{number}{way}"
+                calls = [(account, -1), *[(account, 1)] * 1_001]
+                refused, *balances = send(filled(Bank(host, deadline=PATIENT).book, calls))
+                assert comparable(refused) == comparable(
+                    Overdrawn(f"{account} lacks 1", subject=account, remedy="pay in")
+                )
+                assert balances == list(range(1, 1_002))
+
+        request = os.urandom(16)
+        for host in (cluster[0], cluster.worker(1), cluster[2]):
+            with once(request):
+                assert filled(Bank(host, deadline=PATIENT).book, [("once",), ("once",)]).call() == [1, 2]
+        with once(request), pytest.raises(Rejected) as caught:
+            Bank(cluster[0], deadline=PATIENT).book("once")
+        assert caught.value.code == "id-reused"
+
+
+def test_large_and_defective_calls_get_the_outcomes_of_single_calls():
+    most = limits.RESULT_BYTES
+    calls = [(1,), (most,), (most + 1,), (-1,), (2,), (-2,), *[(6_000,)] * 5, (3, bytes(200_000)), (4, bytes(300_000))]
+    calls += [(5, bytes(3_000_000)), *[(6, bytes(50_000))] * 8]
+    with Cluster(1, Bank) as cluster:
+        for host in (cluster[0], cluster.worker(0)):
+            bank = Bank(host, deadline=PATIENT)
+            before = bank.total()
+            request = os.urandom(16)
+            expected = one_by_one(bank.echo, calls)
+            assert sum(isinstance(each, Rejected) for each in expected) == 5
+            for _ in range(2):
+                with once(request):
+                    outcomes = filled(bank.echo, calls).call()
+                assert list(map(comparable, outcomes)) == list(map(comparable, expected))
+            assert bank.total() == before + 2 * (len(calls) - 5)
+
+
+def test_no_batch_is_applied_until_all_members_have_the_feature(monkeypatch):
+    with Cluster(3, Visits) as cluster:
+        cluster.stop(2)
+        with monkeypatch.context() as patch:
+            patch.delitem(CORE_FEATURES.additions, FEATURE)
+            cluster.start(2)
+        visits = Visits(cluster[0], deadline=PATIENT)
+        assert visits.add() == 1
+        waiting = SimpleQueue()
+        filled(visits.add, [(10,)]).submit(lambda outcomes, error: waiting.put(error or outcomes))
+        assert visits.add() == 2  # Single calls do not wait behind the batch.
+
+        def refusal():
+            error = submitted(filled(Visits(cluster.worker(1), deadline=0.5).add, [(100,)]))
+            return isinstance(error, Rejected) and error.code == "feature-missing" and error.subject
+
+        eventually(lambda: refusal() == cluster[2].name)
+        # A worker beside a node of release 0.2 gets its batch into the log, where all nodes must answer as that one.
+        cluster[0]._runtime.submit_many("visits", [batch_command("add", [{}])], lambda _, errors: waiting.put(errors))
+        assert str(waiting.get(timeout=PATIENT)[0]) == "malformed command (call the commands at a handle)"
+        cluster.stop(2)
+        cluster.start(2)
+        assert waiting.get(timeout=PATIENT) == [12]
+        assert visits.get() == 12
+
+
+@dataclass
+class User:
+    name: str
+
+
+@dataclass
+class User2:
+    name: str
+    blocked: bool = False
+
+
+class Users(Dict[str, User], name="users"): ...
+
+
+class Users2(Dict[str, User2], name="users", version=2):
+    @command
+    def block(self, key: str) -> None:
+        self.table[key] = User2(key, blocked=True)
+
+
+def test_during_a_migration_only_the_calls_that_the_running_class_would_change_are_refused():
+    calls = [("a", User2("a")), ("b", User2("b", blocked=True)), ("c", User2("c"))]
+    with Cluster(3, Users) as cluster:
+        cluster.stop(0)
+        cluster.start(0, Migration(old=Users(), new=Users2()))
+        users = Users2(cluster[0], deadline=PATIENT)
+        first, refused, last = filled(users.set, calls).call()
+        assert (first, refused.code, last) == (None, "not-enabled", None)
+        assert "blocked would be dropped" in refused.message
+        assert list(users) == ["a", "c"]
+        blocking = filled(users.block, [("a",)])
+        with pytest.raises(Rejected, match=r"users\.block is not enabled"):
+            blocking.call()
+        for number in (1, 2):
+            cluster.stop(number)
+            cluster.start(number, Migration(old=Users(), new=Users2()))
+        eventually(lambda: cluster[0].schemas()["users"] == 2)
+        assert filled(users.set, calls).call() == [None] * 3
+        assert blocking.call() == [None]
+        assert [each.blocked for each in users.values()] == [True, True, False]
+
+
+class Hashes(Replicated, name="hashes"):
+    @command
+    def of(self, text: str) -> int:
+        return hash(text)
+
+
+def test_the_replay_finds_a_command_that_differs_between_hosts_in_a_batch():
+    with pytest.raises(ReplicasDiffer) as caught, Cluster(1, Hashes) as cluster:
+        filled(Hashes(cluster[0], deadline=PATIENT).of, [("a",), ("b",)]).call()
+    assert "a batch of Hashes.of with the calls [{'text': 'a'}, {'text': 'b'}] returns" in str(caught.value)
