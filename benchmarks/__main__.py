@@ -1,37 +1,43 @@
-"""Greylist checks of varied mail, ours and its rivals, in interleaved rounds. docs/performance.md has the method."""
+"""Measures raftcluster and its rivals in interleaved rounds. docs/performance.md has the method."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import signal
+import stat
 import sys
 import tempfile
+import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from benchmarks import cases, mail, report, rounds
 from benchmarks.load import Window
-from benchmarks.results import ROOT, Results, Row, commit, machine
+from benchmarks.results import ROOT, Results, Row, commit, machine, release
 from benchmarks.rounds import Case
 
 DIRECTORY: Final = ROOT / "build/bench"
+OPEN_DIRECTORY: Final = Path("/var/tmp")
 MILLION: Final = 1_000_000
+TABLE_SECONDS: Final = 30
 
 
 def _parser() -> argparse.ArgumentParser:
-    known = "; ".join(f"{name}: {' '.join(c.name for c in group)}" for name, group in cases.groups(None, "").items())
+    known = "; ".join(f"{name}: {' '.join(c.name for c in group)}" for name, group in cases.groups().items())
     parser = argparse.ArgumentParser(prog="./run bench", description=__doc__)
     add = parser.add_argument
-    add("cases", nargs="*", default=["targets"], metavar="CASE", help=f"cases or groups (default: targets). {known}")
+    add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: all that are published). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
     add("--rounds", type=int, default=3, help="default: %(default)s")
-    add("--seconds", type=float, default=report.SUSTAINED_SECONDS, help="of a case in a round (default: %(default)s)")
+    add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
     add("--warm-up", type=float, default=1, help="seconds before that (default: %(default)s)")
-    add("--seed", type=int, default=1, help="of the mail, and of the curve's keys (default: %(default)s)")
+    add("--seed", type=int, default=1, help="of the mail, its arrivals and the curve's keys (default: %(default)s)")
     add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
     add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
     add("--from", dest="source", type=Path, metavar="FILE", help="measure nothing, and report these samples")
-    add("--write", action="store_true", help="put the table and the plot into docs/performance.md")
+    add("--write", action="store_true", help="publish the run in docs/performance.md and benchmarks/")
     add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
     add = parser.add_argument_group("measurements of one part, instead").add_argument
     add("--table", type=int, nargs="?", const=MILLION, metavar="TRIPLETS", help="cost of clean-up and statistics")
@@ -43,34 +49,56 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _choose(parser: argparse.ArgumentParser, names: list[str], baseline: Path | None) -> list[Case]:
+def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Case]:
+    """Return the cases that the command line names, or else the published ones."""
+    baseline = options.baseline
     python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
     if python and not python.exists():
         parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    groups = cases.groups(python, commit(python.parent) if python else "")
+    names = options.cases or [*cases.HEADINGS]
+    groups = cases.groups(python)
     if unknown := set(names) - set(groups) - {case.name for group in groups.values() for case in group}:
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
-    chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
-    if not python and any(name.startswith("base-") for name in names):
+    if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    if not python and "targets" in names:
+    if options.write and (options.cases or options.seconds or not python or os.geteuid() != 0):
+        parser.error("--write publishes a whole run: run it as root with --baseline, and without cases or --seconds")
+    chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
+    if not python and any(case.name.startswith(cases.BASE) for case in chosen):
         print("Without --baseline the cases base-* and their targets are left out.")
-    return [case for case in chosen if python or not case.name.startswith("base-")]
+        chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
+    if os.geteuid() != 0 and any(case.name == "writes" for case in chosen):
+        print("The case writes is left out, because only root can make its loop devices.")
+        chosen = [case for case in chosen if case.name != "writes"]
+    if options.seconds:
+        chosen = [replace(case, seconds=options.seconds) if case.is_repeated else case for case in chosen]
+    return chosen
+
+
+def _reachable(directory: Path) -> Path:
+    """Return the place for the servers' data. Those that refuse to run as root have to reach it as another user."""
+    above = [directory.resolve(), *directory.resolve().parents]
+    is_open = all(each.stat().st_mode & stat.S_IXOTH for each in above)
+    return directory if is_open or os.geteuid() != 0 else OPEN_DIRECTORY
 
 
 def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
     file = options.json or options.directory / "results.json"
-    with tempfile.TemporaryDirectory(dir=options.directory) as name:
+    baseline = options.baseline
+    baseline_name = release(baseline if baseline.is_dir() else baseline.parent) if baseline else ""
+    with tempfile.TemporaryDirectory(dir=_reachable(options.directory)) as name:
         work = Path(name).resolve()
-        work.chmod(0o711)  # Servers that refuse to run as root have to reach their data.
-        results = Results(commit(), machine(work), options.seconds, options.seed)
-        window = Window(0, options.seconds, options.warm_up, work / "mail", options.profile, options.seed)
+        work.chmod(0o711)
+        results = Results(commit(), machine(work), options.seed, baseline_name)
+        window = Window(0, 0, options.warm_up, work / "mail", options.profile, options.seed)
         mail.write_origins(window.mail, options.seed)
-        print(f"{results.machine}. Samples go to {file}.", flush=True)
+        print(f"{results.machine}. Data goes to {work}, samples to {file}.", flush=True)
+        began = time.monotonic()
         for case, sample in rounds.measure(chosen, options.rounds, window, work / "data"):
-            results.rows.setdefault(case.name, Row(case.label, case.in_flight)).samples.append(sample)
+            row = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure)
+            results.rows.setdefault(case.name, row).samples.append(sample)
             results.save(file)
-            print(report.progress(case.name, sample), flush=True)
+            print(f"{time.monotonic() - began:4.0f} s  {report.progress(case.name, case.figure, sample)}", flush=True)
     return results
 
 
@@ -80,7 +108,7 @@ def _measure_part(options: argparse.Namespace) -> int | None:
     from tests.support import counted_work
 
     if options.table:
-        return table.run(options.directory, options.table, options.seconds)
+        return table.run(options.directory, options.table, options.seconds or TABLE_SECONDS)
     if options.lists:
         return lists.run(options.directory, options.lists)
     if options.memory:
@@ -97,7 +125,7 @@ def _measure_part(options: argparse.Namespace) -> int | None:
 def main() -> None:
     parser = _parser()
     options = parser.parse_args()
-    if options.rounds < 1 or options.seconds <= 0:
+    if options.rounds < 1 or (options.seconds is not None and options.seconds <= 0):
         parser.error("--rounds and --seconds must be positive")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.directory.mkdir(parents=True, exist_ok=True)
@@ -106,12 +134,15 @@ def main() -> None:
     if options.source:
         results = Results.load(options.source)
     else:
-        results = _compare(_choose(parser, options.cases, options.baseline), options)
-    print(f"\n{report.table(results)}")
+        results = _compare(_choose(parser, options), options)
+    print(f"\n{report.table(results)}\n\n{report.targets(results)}")
     if options.write:
         if objections := report.objections(results):
             sys.exit(f"The page was not written: {'; '.join(objections)}.")
+        from benchmarks import plot  # Matplotlib takes seconds to load.
+
         report.write(results)
+        plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 It also runs on the code of earlier releases. These are the lines and their answers:
 
-    [directory, listen, first node, token, name server]  -> the state of the extension; see `create`
+    [directory, listen, first node, token, name server]  -> the state of the extension; see `creation`
     ["status"]                                           -> the node's status
     ["invite", name]                                     -> a token
     ["configure"]                                        -> the revision of `SETTINGS`
@@ -23,16 +23,17 @@ import threading
 import time
 from array import array
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import starmap
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final
 
 import raftcluster
+from benchmarks.creation import create
 from benchmarks.mail import DELAY, Fields, Stream
 from benchmarks.objects.loop import DEADLINE_SECONDS, reply
-from raftcluster import Node, Service, StateMachine, Verdict
+from raftcluster import Node, Service, Verdict
 from raftcluster.errors import RaftclusterError, Unavailable
 
 SETTINGS: Final = {"delay": DELAY, "on_unavailable": "defer"}
@@ -160,24 +161,6 @@ class _Slot:
 def shares(total: int, parts: int) -> list[int]:
     """Equal as far as possible."""
     return [total // parts + (part < total % parts) for part in range(parts)]
-
-
-def create(
-    directory: str,
-    listen: str,
-    first: str,
-    token: str,
-    machines: Sequence[StateMachine] = (),
-    advertise: str | None = None,
-) -> None:
-    """Make a node's directory: that of a new cluster, or with a token that of a member."""
-    name = Path(directory).name
-    if token:
-        raftcluster.join(
-            directory, address=first, token=token, node=name, listen=listen, advertise=advertise, machines=machines
-        )
-    else:
-        raftcluster.init(directory, cluster="benchmark", node=name, listen=listen, advertise=advertise)
 
 
 def invite(invitation: Callable[[str], object], name: str) -> str:

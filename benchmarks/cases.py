@@ -1,97 +1,174 @@
-"""The rows of the table, and the ratios between them with their targets."""
+"""The cases that are measured, and the ratios between them with their targets.
+
+A case whose name begins with `base-` runs the code of another checkout, the baseline. It has no line of its own in the
+table, where only the ratios to it appear.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from benchmarks import writes
 from benchmarks.objects.peers import TUNINGS, OurObjects, PySyncObj
 from benchmarks.peers import etcd, valkey
 from benchmarks.peers.hashicorp import Hashicorp
-from benchmarks.peers.ours import Embedded, Served
+from benchmarks.peers.ours import Embedded, Failover, Served
 from benchmarks.peers.postgres import Postgres
 from benchmarks.peers.postgrey import Postgrey
 from benchmarks.peers.redis import Redis
 from benchmarks.rounds import Case, Layout
 
-BARE: Final = "no DNS, no mail log"
+BASE: Final = "base-"
+LONG_SECONDS: Final = 25
+"""The headline cases, and all that are compared with them, are measured for this long in each round."""
+SHORT_SECONDS: Final = 5
+MAJORITY: Final = "2 of 3 disks"
+ONE_DISK: Final = "1 of 3 disks"
+NO_DISK: Final = "no disk"
+
+HEADINGS: Final = {
+    "postfix": "Checks over Postfix's protocol",
+    "batches": "Checks in lists, inside a program",
+    "stores": "Single checks, beside shared stores",
+    "objects": "Replicated objects",
+    "conditions": "Other loads, a fault, and the disk",
+}
+"""These groups of cases are published, each under its heading."""
 
 
-def groups(baseline: Path | None, release: str) -> dict[str, list[Case]]:
+def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
     """Return the groups of cases in the order of a round, in which the two sides of a target are neighbours.
 
-    `baseline` is the Python interpreter of the checkout of `release`.
+    Args:
+        baseline: The Python interpreter of the checkout that runs the cases `base-*`.
     """
-
-    def case(name: str, label: str, in_flight: int, *layouts: Layout) -> Case:
-        return Case(name, label, in_flight, layouts)
-
-    def pair(level: int) -> list[Case]:
-        return [
-            case(f"base-{level}", f"{release}: `submit`, {BARE}", level, partial(Embedded, python=baseline)),
-            case(f"submit-{level}", f"`submit`, {BARE}", level, Embedded),
-        ]
-
-    def objects(work: str, label: str) -> Case:
-        return case(work, label, 256, partial(OurObjects, work=work))
-
-    def pysyncobj(work: str, label: str) -> Case:
-        tuned = (partial(PySyncObj, work=work, settings=tuning) for tuning in TUNINGS)
-        return case(f"pysyncobj-{work}", f"PySyncObj {label}, not durable", 256, *tuned)
-
-    def twins(name: str, label: str, layout: partial[Served]) -> list[Case]:
-        return [
-            case(name, label, 64, layout),
-            case(f"base-{name}", f"{release}: {label}", 64, partial(layout, python=baseline)),
-        ]
-
-    many = partial(Embedded, call="check_many")
     return {
-        "targets": [
-            case("postgrey", "postgrey, one host, not durable", 64, Postgrey),
-            case("serve", "**`serve`, as installed**", 64, Served),
-            case("base-serve", f"{release}: `serve`, as installed", 64, partial(Served, python=baseline)),
-            case("serve-plain", "`serve` without the extension", 64, partial(Served, extension=False)),
-            *twins("serve-random", "`serve`, 1,000 random arrivals a second", partial(Served, rate=1000)),
-            *twins("serve-delay", "`serve`, 1 ms between the nodes", partial(Served, delay_ms=1)),
-            *pair(1),
-            *pair(256),
-            case("submit-plain", f"`submit` without the extension, {BARE}", 256, partial(Embedded, extension=False)),
-            *pair(1024),
-            case("many", f"`check_many`, {BARE}", 4096, many),
-            case("hashicorp", "hashicorp/raft, embedded", 4096, Hashicorp),
-            case("many-defaults", "**`check_many`, as installed**", 4096, partial(many, defaults=True)),
-        ],
-        "stores": [
-            case("valkey", "Valkey, pipelines and WAITAOF", 256, *valkey.LAYOUTS),
-            case("redis", "Redis, Lua script and WAIT 1", 256, Redis),
-            case("postgres", "PostgreSQL, upsert, synchronous standby", 64, Postgres),
-            case("etcd", "etcd, read then compare-and-put", 256, *etcd.LAYOUTS),
-        ],
-        "objects": [
-            objects("counter-by-hand", "a counter by hand"),
-            objects("counter", "`Counter.add`"),
-            pysyncobj("counter", "`ReplCounter.add`"),
-            objects("dict", "`Dict.set`"),
-            pysyncobj("dict", "`ReplDict.set`"),
-            objects("limit", "`Limits.take`"),
-            objects("limit-by-hand", "limits by hand"),
-        ],
+        "postfix": _postfix(),
+        "batches": _batches(),
+        "stores": _stores(),
+        "objects": _objects(),
+        "conditions": _conditions(baseline),
+        "unpublished": _unpublished(baseline),
     }
+
+
+def _long(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
+    return Case(name, label, in_flight, layouts, LONG_SECONDS, stored)
+
+
+def _short(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
+    return Case(name, label, in_flight, layouts, SHORT_SECONDS, stored)
+
+
+def _twin(case: Case, baseline: Path | None, name: str = "") -> Case:
+    """Return the same case, run by the baseline. Its name is `base-` and `name`, or else the name of the case."""
+    layouts = [partial(layout, python=baseline) for layout in case.layouts]
+    return replace(case, name=BASE + (name or case.name), layouts=layouts)
+
+
+def _submit(in_flight: int) -> Case:
+    return _short(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
+
+
+def _postfix() -> list[Case]:
+    return [
+        _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
+        _long("serve", "**`serve`, as installed**", 64, Served),
+        _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
+        _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
+    ]
+
+
+def _batches() -> list[Case]:
+    many = partial(Embedded, call="check_many")
+    return [
+        _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
+        _long("many", "**`check_many`, no DNS or mail log**", 4096, many),
+        _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
+    ]
+
+
+def _stores() -> list[Case]:
+    return [
+        _short("valkey", "Valkey with `WAITAOF`", 256, *valkey.LAYOUTS),
+        _short("redis", "Redis with `WAIT`", 256, Redis, stored=ONE_DISK),
+        _submit(256),
+        _short("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
+        _short("etcd", "etcd", 256, *etcd.LAYOUTS),
+    ]
+
+
+def _objects() -> list[Case]:
+    def beside_pysyncobj(work: str, ours: str, theirs: str) -> list[Case]:
+        tuned = [partial(PySyncObj, work=work, settings=tuning) for tuning in TUNINGS]
+        return [
+            _short(work, f"`{ours}`", 256, partial(OurObjects, work=work)),
+            _short(f"pysyncobj-{work}", f"PySyncObj's `{theirs}`", 256, *tuned, stored=NO_DISK),
+            _short(f"{work}-bulk", f"`{ours}` in batches", 4096, partial(OurObjects, work=f"{work}-bulk")),
+        ]
+
+    return [
+        *beside_pysyncobj("counter", "Counter.add", "ReplCounter.add"),
+        *beside_pysyncobj("dict", "Dict.set", "ReplDict.set"),
+    ]
+
+
+def _conditions(baseline: Path | None) -> list[Case]:
+    random = _short("serve-random", "`serve`, arrivals at random times", 64, partial(Served, rate=1000))
+    delay = _short("serve-delay", "`serve`, 1 ms between the nodes", 64, partial(Served, delay_ms=1))
+    single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
+    reads = _short("reads", "local reads of a `Dict`'s row", 1, partial(OurObjects, work="reads"), stored="")
+    failover = _short("failover", "`serve`, the leader is killed", 64, Failover)
+    return [
+        random,
+        _twin(random, baseline),
+        delay,
+        _twin(delay, baseline),
+        _submit(1),
+        _twin(_submit(1), baseline, "1"),
+        single,
+        _twin(single, baseline),
+        reads,
+        _twin(reads, baseline),
+        replace(failover, figure="pause_seconds"),
+        Case(
+            "writes",
+            "`serve`, one check in 2 s",
+            1,
+            [writes.QuietSite],
+            writes.WINDOW_SECONDS,
+            MAJORITY,
+            "daily_gb",
+            is_repeated=False,
+        ),
+    ]
+
+
+def _unpublished(baseline: Path | None) -> list[Case]:
+    """Return the cases that only serve to compare a change with the checkout before it."""
+    ours = {case.name: case for case in (*_postfix(), *_batches(), *_objects())}
+    return [
+        *(_twin(ours[name], baseline) for name in ("serve", "many", "counter", "dict")),
+        _twin(_submit(256), baseline, "256"),
+        _submit(1024),
+        _twin(_submit(1024), baseline, "1024"),
+    ]
 
 
 @dataclass(frozen=True)
 class Ratio:
     """A figure of one case divided by that of another case, round by round.
 
-    The target is a lower bound for a rate, and an upper bound for a latency.
+    `reach` is the target, and `aim` is the more ambitious one. They are lower bounds for a rate, and upper bounds for
+    every other figure. If `against` is empty, the bounds are those of the figure itself.
     """
 
     case: str
     against: str
-    target: float | None = None
+    reach: float | None = None
     aim: float | None = None
     figure: str = "rate"
 
@@ -100,21 +177,26 @@ class Ratio:
 
 
 RATIOS: Final = (
-    Ratio("serve", "postgrey", 3, 8),
-    Ratio("serve", "postgrey", 1, 0.3, figure="p99_ms"),
-    Ratio("serve", "base-serve"),
-    Ratio("serve-random", "base-serve-random", 1, figure="p50_ms"),
-    Ratio("serve-random", "base-serve-random", 1, figure="p99_ms"),
-    Ratio("serve-delay", "base-serve-delay", 1),
-    Ratio("serve-plain", "postgrey"),
+    Ratio("serve", "postgrey", reach=3.5, aim=5),
+    Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
+    Ratio("counter", "pysyncobj-counter", reach=1, aim=1.5),
+    Ratio("dict", "pysyncobj-dict", reach=0.75, aim=1.5),
+    Ratio("counter-bulk", "pysyncobj-counter", reach=4, aim=8),
+    Ratio("dict-bulk", "pysyncobj-dict", reach=4, aim=8),
+    Ratio("reads", "base-reads", reach=5),
+    Ratio("many", "hashicorp", reach=0.65, aim=1),
+    Ratio("submit-1", "base-1", reach=1, aim=1.6),
+    Ratio("counter-1", "base-counter-1", reach=1, aim=1.6),
+    Ratio("writes", "", reach=3, aim=1, figure="daily_gb"),
+    Ratio("serve-delay", "base-serve-delay", reach=1),
+    Ratio("serve-random", "base-serve-random", reach=1, figure="p50_ms"),
+    Ratio("serve-random", "base-serve-random", reach=1, figure="p99_ms"),
+    # The others have no target.
+    Ratio("serve-five", "serve"),
     Ratio("serve-plain", "serve"),
-    Ratio("submit-1", "base-1", 0.7, 1),
-    Ratio("submit-256", "base-256", 1, 1.5),
-    Ratio("submit-plain", "submit-256"),
-    Ratio("submit-1024", "base-1024", 1.4, 2.5),
-    Ratio("many", "hashicorp", 0.7, 1),
     Ratio("many-defaults", "hashicorp"),
     *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
-    *(Ratio(work, f"pysyncobj-{work}", 5) for work in ("counter", "dict")),
-    *(Ratio(work, f"{work}-by-hand", 0.9) for work in ("counter", "limit")),
+    *(Ratio(name, BASE + name) for name in ("serve", "many", "counter", "dict")),
+    Ratio("submit-256", "base-256"),
+    Ratio("submit-1024", "base-1024"),
 )

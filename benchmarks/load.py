@@ -1,4 +1,4 @@
-"""One measurement, in which a closed loop keeps a number of checks in flight.
+"""One measurement, in which callers keep up to a number of checks in flight.
 
 The warm-up is thrown away. After it, every check that is answered within the measured time counts, with the latency
 that its caller saw.
@@ -13,7 +13,7 @@ import shlex
 import signal
 import subprocess
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -62,6 +62,10 @@ class Sample:
     """Anonymous memory of the largest server process."""
     table_bytes: int = 0
     """On the disk of one node."""
+    pause_seconds: float = 0.0
+    """The longest time in which a connection of the load client got no decided answer."""
+    daily_gb: float = 0.0
+    """What one node writes to its disk, scaled to a day."""
     warning: str = ""
     """The reason for which this sample must not be published."""
 
@@ -92,16 +96,18 @@ class Meter:
         self._microseconds: Counter[float] = Counter()
         self.sample = Sample()
 
-    def follow(self, callers: Sequence[Child]) -> None:
+    def follow(self, callers: Sequence[Child], on_begin: Callable[[], object] | None = None) -> None:
         """Measure one run of the `callers`, which print "begin", "end" and a result.
 
-        The callers may be the servers themselves.
+        The callers may be the servers themselves. `on_begin` is called when the measured time begins.
         """
         sample, window = self.sample, self._window
         groups = self._servers, [each for each in callers if each not in self._servers], self._name_servers
         _expect(callers, "begin", window.warm_up)
         with _profiled(window.profiler, self._servers):
             before = [*map(_cpu_seconds, groups)]
+            if on_begin:
+                on_begin()
             _expect(callers, "end", window.seconds)
             servers, load, dns = (_cpu_seconds(group) - then for group, then in zip(groups, before, strict=True))
             sample.memory_bytes = max(anonymous_bytes(each.process.pid) for each in self._servers if each.alive())
@@ -115,6 +121,7 @@ class Meter:
             sample.checks += result["checks"]
             sample.passed += result.get("passed", 0)
             sample.triplets += result.get("sent", 0) // 2
+            sample.pause_seconds = max(sample.pause_seconds, result.get("pause_seconds", 0))
             sample.errors.update(result["errors"])
             self._microseconds.update(dict(result["microseconds"]))
         sample.p50_ms, sample.p99_ms = (quantile(self._microseconds, share) for share in (0.5, 0.99))

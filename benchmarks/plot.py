@@ -1,4 +1,4 @@
-"""The plot of a run: rate and 99th percentile of each case, with the range of its rounds."""
+"""The plot of a run: the rate of each case beside those of its rivals, with the range of its rounds."""
 
 from __future__ import annotations
 
@@ -6,29 +6,48 @@ import statistics
 from pathlib import Path
 from typing import Final
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import LogLocator
 
-from benchmarks.results import Results
+from benchmarks import cases
+from benchmarks.results import Results, Row
 
-TITLES: Final = {"rate": "checks per second (higher is better)", "p99_ms": "p99 in ms (lower is better)"}
-OURS: Final = ("serve", "submit", "many", "counter", "dict", "limit")
+GROUPS: Final = ("postfix", "batches", "stores", "objects")
+"""The cases within each of these groups do the same work, so they share a scale."""
+OURS: Final = ("serve", "submit", "many", "counter", "dict")
 
 
 def draw(results: Results, file: Path) -> None:
-    rows = results.rows
-    figure = Figure(figsize=(12, 1.2 + 0.35 * len(rows)), layout="constrained")
-    labels = [f"{row.label}: {row.in_flight} in flight".replace("`", "").replace("*", "") for row in rows.values()]
-    for axes, (key, title) in zip(figure.subplots(1, 2, sharey=True), TITLES.items(), strict=True):
-        for place, (name, row) in enumerate(rows.items()):
-            values, colour = row.values(key), "tab:blue" if name.startswith(OURS) else "tab:grey"
-            axes.plot([min(values), max(values)], [-place, -place], color=colour)
-            axes.plot(statistics.median(values), -place, "o", color=colour)
-        axes.set(xscale="log", title=title)
-        axes.set_yticks(range(0, -len(rows), -1), labels)
-        axes.xaxis.set_major_locator(LogLocator(subs=(1, 3)))
-        axes.xaxis.set_major_formatter("{x:,.7g}")
-        axes.tick_params(axis="x", which="minor", labelbottom=False)
-        axes.grid(alpha=0.3, which="both")
-    figure.suptitle(f"Varied mail for {results.seconds:g} s, commit {results.commit}")
+    """Save the plot of a run that has all published cases."""
+    panels = [{case.name: results.rows[case.name] for case in cases.groups()[group]} for group in GROUPS]
+    figure = Figure(figsize=(10, 8.5), layout="constrained")
+    all_axes = figure.subplots(len(panels), height_ratios=[len(rows) for rows in panels])
+    for axes, group, rows in zip(all_axes, GROUPS, panels, strict=True):
+        axes.set_title(cases.HEADINGS[group], loc="left", fontweight="bold", fontsize=11)
+        _draw_bars(axes, rows)
+    figure.supxlabel(
+        f"Answers per second at commit {results.commit}: median and range of the rounds.\n"
+        "raftcluster is blue. Hatched bars do not wait for the disks of a majority.",
+        fontsize=10,
+    )
     figure.savefig(file, dpi=100)
+
+
+def _draw_bars(axes: Axes, rows: dict[str, Row]) -> None:
+    for place, (name, row) in enumerate(rows.items()):
+        rates = row.values("rate")
+        median = statistics.median(rates)
+        axes.barh(
+            place,
+            median,
+            xerr=[[median - min(rates)], [max(rates) - median]],
+            color="tab:blue" if name.startswith(OURS) else "darkgrey",
+            edgecolor="white",
+            hatch="//" if row.stored in (cases.NO_DISK, cases.ONE_DISK) else "",
+        )
+        axes.annotate(f"{median:,.0f}", (max(rates), place), xytext=(5, 0), textcoords="offset points", va="center")
+    axes.set_yticks(range(len(rows)), [row.label.replace("`", "").replace("*", "") for row in rows.values()])
+    axes.invert_yaxis()
+    axes.margins(x=0.12)
+    axes.xaxis.set_major_formatter("{x:,.0f}")
+    axes.spines[["top", "right"]].set_visible(False)

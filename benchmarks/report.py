@@ -1,103 +1,176 @@
-"""The table of a run, in Markdown: for the terminal and for docs/performance.md."""
+"""The table of a run and the verdicts on its targets, in Markdown, for the terminal and for publication."""
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cases import RATIOS, Ratio
+from benchmarks import cases
+from benchmarks.cases import BASE, HEADINGS, RATIOS, Ratio
 from benchmarks.load import Sample
 from benchmarks.results import ROOT, Results, Row
 
-PAGE: Final = ROOT / "docs/performance.md"
+PAGE: Final = Path("docs/performance.md")
 PLOT: Final = "plots/throughput.png"
+SAMPLES: Final = Path("benchmarks/samples.json")
+TARGETS: Final = Path("benchmarks/TARGETS.md")
 BEGIN: Final = "<!-- `./run bench --write` replaces what follows. -->\n"
 END: Final = "<!-- End of the measured part. -->\n"
-SUSTAINED_SECONDS: Final = 30
-SIZED_TRIPLETS: Final = 50_000
-"""With fewer, the size of the tables is mostly that of an empty node."""
-HEAD: Final = (
-    "| case | in flight | checks/s | p99, ms | ratio | target | CPU per check, µs (load, DNS) "
-    "| memory, MB | disk per triplet, B |\n"
-    "|---|--:|--:|--:|---|---|--:|--:|--:|"
+
+_HEAD: Final = (
+    "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | ratio |\n"
+    "|---|---|--:|--:|--:|--:|--:|---|"
+)
+_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99", "daily_gb": "GB a day"}
+_TARGETS_HEAD: Final = (
+    "# Targets for speed\n\n"
+    "`./run bench --write` makes this file from the targets in [cases.py](cases.py) and the\n"
+    "[samples](samples.json) of its run. [Performance](../docs/performance.md) has the table and the method.\n"
+    "A target is judged by the median of the rounds, and a failed check on either side misses it.\n"
 )
 
 
-def progress(name: str, sample: Sample) -> str:
-    """One line about a sample."""
+def progress(name: str, figure: str, sample: Sample) -> str:
+    """Return one line about a sample of a case that is judged by this `figure`."""
+    if figure == "daily_gb":
+        return f"{name}: {sample.daily_gb:.2f} GB a day"
     each = 1e6 / max(1, sample.checks)
+    pause = f", longest pause {sample.pause_seconds:.2f} s" if figure == "pause_seconds" else ""
     return (
-        f"{name}: {sample.rate:,.0f}/s, p50 {sample.p50_ms:.3g} ms, p99 {sample.p99_ms:.3g} ms, "
+        f"{name}: {sample.rate:,.0f}/s, p50 {sample.p50_ms:.3g} ms, p99 {sample.p99_ms:.3g} ms{pause}, "
         f"{sample.passed * each / 1e4:.0f} % passed, CPU per check {sample.server_seconds * each:.1f} µs "
         f"(load {sample.load_seconds * each:.1f}, DNS {sample.dns_seconds * each:.1f}) "
         f"{dict(sample.errors) or ''} {sample.warning}"
     ).rstrip()
 
 
-def _spread(values: Sequence[float], form: str) -> str:
-    return f"{statistics.median(values):{form}} ({min(values):{form}}-{max(values):{form}})"
+def _spread(values: Sequence[float]) -> str:
+    """Return the median, and the range if there are several values."""
+    median = f"{statistics.median(values):.2f}"
+    return median if len(values) == 1 else f"{median} ({min(values):.2f}-{max(values):.2f})"
 
 
-def judge(ratio: Ratio, rows: Mapping[str, Row]) -> tuple[str, str]:
-    """The ratio with its range, and the verdict on its target. A failed check on either side misses the target."""
-    ours, theirs = rows[ratio.case], rows[ratio.against]
-    found = ours.ratios(theirs, ratio.figure)
-    figure, sign = ("", "≥") if ratio.figure == "rate" else (f"{ratio.figure.removesuffix('_ms')}: ", "≤")
-
-    def verdict(bound: float) -> str:
-        is_met = not ours.errors + theirs.errors and ratio.is_within(statistics.median(found), bound)
-        return f"{sign} {bound:g} {'met' if is_met else '**missed**'}"
-
-    verdicts = ", aim ".join(verdict(bound) for bound in (ratio.target, ratio.aim) if bound)
-    return f"{figure}{_spread(found, '.2f')} of `{ratio.against}`", verdicts
+def _rounded(value: float) -> str:
+    """Return three significant digits, without an exponent."""
+    return f"{float(f'{value:.3g}'):,.10g}"
 
 
-def _line(name: str, rows: Mapping[str, Row]) -> str:
-    row = rows[name]
-    judged = [judge(ratio, rows) for ratio in RATIOS if ratio.case == name and ratio.against in rows]
-    servers = row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)
-    load = row.median(lambda sample: 1e6 * sample.load_seconds / sample.checks)
-    dns = row.median(lambda sample: 1e6 * sample.dns_seconds / sample.checks)
-    is_sized = all(sample.table_bytes and sample.triplets >= SIZED_TRIPLETS for sample in row.samples)
-    cells = [
-        f"{row.label} (`{name}`)",
-        row.in_flight,
-        _spread(row.values("rate"), ",.0f") + (f", {row.errors} failed" if row.errors else ""),
-        f"{statistics.median(row.values('p99_ms')):,.1f}",
-        "<br>".join(ratio for ratio, _ in judged),
-        "<br>".join(verdict for _, verdict in judged if verdict),
-        f"{servers:,.1f} ({load:.1f}, {dns:.1f})",
-        f"{row.median(lambda sample: sample.memory_bytes) / 1e6:,.0f}",
-        f"{row.median(lambda sample: sample.table_bytes / sample.triplets):,.0f}" if is_sized else "",
-    ]
+def _cells(*cells: object) -> str:
     return f"| {' | '.join(map(str, cells))} |"
 
 
-def table(results: Results) -> str:
-    """With the facts of the run below it."""
-    rounds = min(len(row.samples) for row in results.rows.values())
-    facts = (
-        f"Medians and ranges of {rounds} rounds of {results.seconds:g} s at commit {results.commit}, "
-        f"seed {results.seed}."
+def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
+    ours = rows[ratio.case]
+    return ours.ratios(rows[ratio.against], ratio.figure) if ratio.against else ours.values(ratio.figure)
+
+
+def _measured(rows: Mapping[str, Row]) -> list[Ratio]:
+    """Return the ratios of which the run has both sides."""
+    return [ratio for ratio in RATIOS if ratio.case in rows and (ratio.against in rows or not ratio.against)]
+
+
+def _rival(ratio: Ratio, results: Results) -> str:
+    return results.baseline if ratio.against.startswith(BASE) else f"`{ratio.against}`"
+
+
+def verdict(ratio: Ratio, bound: float | None, rows: Mapping[str, Row]) -> str:
+    """Say whether the median of a ratio is within a bound. A failed check on either side misses every bound."""
+    if bound is None:
+        return ""
+    has_failures = any(rows[name].errors for name in (ratio.case, ratio.against) if name)
+    is_met = not has_failures and ratio.is_within(statistics.median(_values(ratio, rows)), bound)
+    return f"{'≥' if ratio.figure == 'rate' else '≤'} {bound:g} {'met' if is_met else '**missed**'}"
+
+
+def targets(results: Results) -> str:
+    """Return a table with the verdict on each target that the run has measured."""
+    rows = results.rows
+    lines = ["| case | figure | measured | reach | aim |", "|---|---|--:|---|---|"]
+    for ratio in _measured(rows):
+        if ratio.reach is not None:
+            figure = _FIGURES[ratio.figure] + (f", times {_rival(ratio, results)}" if ratio.against else "")
+            verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
+            lines.append(_cells(f"`{ratio.case}`", figure, _spread(_values(ratio, rows)), *verdicts))
+    return "\n".join(lines)
+
+
+def _ratios(name: str, results: Results) -> Iterable[str]:
+    for ratio in _measured(results.rows):
+        if ratio.case == name and ratio.against:
+            figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
+            yield f"{figure}{_spread(_values(ratio, results.rows))} of {_rival(ratio, results)}"
+
+
+def _line(name: str, results: Results) -> str:
+    row = results.rows[name]
+    numbers = ["", "", ""]
+    if row.figure == "rate":
+        numbers = [
+            _rounded(statistics.median(row.values("rate"))),
+            _rounded(statistics.median(row.values("p99_ms"))),
+            _rounded(row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)),
+        ]
+        findings = [*_ratios(name, results)]
+    elif row.figure == "pause_seconds":
+        findings = [f"a pause of {_spread(row.values(row.figure))} s"]
+    else:
+        findings = [f"{_spread(row.values(row.figure))} GB written in a day"]
+    if row.errors:
+        findings.append(f"**{row.errors} failed**")
+    return _cells(
+        f"{row.label} (`{name}`)", row.stored, row.in_flight, f"{row.seconds:g}", *numbers, "<br>".join(findings)
     )
-    return "\n".join([HEAD, *(_line(name, results.rows) for name in results.rows), "", facts, f"{results.machine}."])
+
+
+def _sizes(rows: Mapping[str, Row]) -> Iterable[str]:
+    """Yield a sentence about the memory and one about the disk that a node takes, as far as the run has their cases."""
+    if "serve" in rows:
+        memory = rows["serve"].median(lambda sample: sample.memory_bytes / 1e6)
+        yield f"The largest node of `serve` had {memory:,.0f} MB of memory of its own."
+    if "many" in rows:
+        triplets = rows["many"].median(lambda sample: sample.triplets)
+        each = rows["many"].median(lambda sample: sample.table_bytes / sample.triplets)
+        yield f"After `many`, each of {_rounded(triplets)} triplets took {each:,.0f} bytes of a node's disk."
+
+
+def _facts(results: Results) -> str:
+    rounds = max(len(row.samples) for row in results.rows.values())
+    return (
+        f"The figures are medians of the rounds, with their ranges in brackets. Rounds: {rounds}, "
+        f"commit: {results.commit}, seed: {results.seed}.\nThe machine had {results.machine}."
+    )
+
+
+def table(results: Results) -> str:
+    """Return the table of all cases but those of the baseline, with the facts of the run below it."""
+    lines = [_HEAD]
+    for group, members in cases.groups().items():
+        names = [case.name for case in members if case.name in results.rows and not case.name.startswith(BASE)]
+        if names:
+            lines.append(_cells(f"***{HEADINGS.get(group, 'Not published')}***", *[""] * 7))
+            lines += [_line(name, results) for name in names]
+    return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
 
 
 def objections(results: Results) -> list[str]:
-    """The reasons for which a run must not be published."""
-    found = {f"{name}: {each.warning}" for name, row in results.rows.items() for each in row.samples if each.warning}
-    if results.seconds < SUSTAINED_SECONDS:
-        found.add(f"rounds of less than {SUSTAINED_SECONDS} s are bursts")
-    return sorted(found)
+    """Return the reasons for which a run must not be published."""
+    rows = results.rows
+    published = [case for group in HEADINGS for case in cases.groups()[group]]
+    found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
+    if missing := [case.name for case in published if case.name not in rows]:
+        found.append(f"the run lacks {', '.join(missing)}")
+    if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
+        found.append(f"--seconds has shortened {', '.join(brief)}")
+    return found
 
 
-def write(results: Results, page: Path = PAGE) -> None:
-    """Put the table into the page, and the plot beside it."""
-    from benchmarks import plot  # Matplotlib takes seconds to load.
-
-    plot.draw(results, page.parent / PLOT)
+def write(results: Results, root: Path = ROOT) -> None:
+    """Publish a run in the checkout `root`: its samples, the verdicts on its targets, and its table."""
+    results.save(root / SAMPLES)
+    (root / TARGETS).write_text(f"{_TARGETS_HEAD}\n{targets(results)}\n\n{_facts(results)}\n")
+    page = root / PAGE
     text = page.read_text()
-    measured = f"\n{table(results)}\n\n![Checks per second and their 99th percentile, for each case]({PLOT})\n\n"
+    measured = f"\n{table(results)}\n\n![The rates of the table's first four groups, as bars]({PLOT})\n\n"
     page.write_text(text[: text.index(BEGIN)] + BEGIN + measured + text[text.index(END) :])

@@ -20,16 +20,20 @@ from benchmarks import interpreter
 from benchmarks.load import Sample
 
 ROOT: Final = Path(__file__).resolve().parent.parent
+RELEASES: Final = {"920e69e": "0.1", "09acf42": "0.2"}
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096
 
 
 @dataclass
 class Row:
-    """All rounds of one case."""
+    """All rounds of one case. The fields before `samples` are those of its `rounds.Case`."""
 
     label: str
     in_flight: int
+    seconds: float
+    stored: str
+    figure: str
     samples: list[Sample] = field(default_factory=list)
 
     def values(self, figure: str) -> list[float]:
@@ -55,19 +59,20 @@ class Results:
 
     commit: str
     machine: str
-    seconds: float
     seed: int
+    baseline: str
+    """The release or commit that has run the cases `base-*`."""
     rows: dict[str, Row] = field(default_factory=dict)
 
     def save(self, file: Path) -> None:
-        file.write_text(json.dumps(self, default=vars, indent=1))
+        file.write_text(json.dumps(self, default=vars, indent=1) + "\n")
 
     @classmethod
     def load(cls, file: Path) -> Results:
         results = cls(**json.loads(file.read_text()))
         for name, row in json.loads(file.read_text())["rows"].items():
             samples = [Sample(**{**each, "errors": Counter(each["errors"])}) for each in row["samples"]]
-            results.rows[name] = Row(row["label"], row["in_flight"], samples)
+            results.rows[name] = Row(**{**row, "samples": samples})
         return results
 
 
@@ -75,6 +80,13 @@ def commit(checkout: Path = ROOT) -> str:
     """Its short name, marked when the tree has changes."""
     command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--exclude=*"]
     return subprocess.run(command, capture_output=True, text=True).stdout.strip() or "unknown"
+
+
+def release(checkout: Path) -> str:
+    """Return the name of the release that a checkout is, or else its commit."""
+    name = commit(checkout)
+    known = RELEASES.get(name[:7])
+    return f"release {known}" if known and not name.endswith("-dirty") else name
 
 
 def machine(directory: Path) -> str:
@@ -87,7 +99,7 @@ def machine(directory: Path) -> str:
     memory, fsync = psutil.virtual_memory().total / 2**30, _fsync_ms(directory / "fsync-probe")
     return (
         f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, "
-        f"Python {interpreter.describe()}"
+        f"and Python {interpreter.describe()}"
     )
 
 

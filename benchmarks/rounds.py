@@ -17,10 +17,10 @@ from typing import Final
 
 from benchmarks.load import Peer, Sample, Window
 
-TRIAL_SECONDS: Final = 2.0
+TRIAL_SECONDS: Final = 1.5
 
-Layout = Callable[[Path], Peer]
-"""Makes a system that keeps its data in this directory."""
+Layout = Callable[..., Peer]
+"""Makes a system that keeps its data in the directory that is its first argument."""
 
 
 @dataclass(frozen=True)
@@ -31,20 +31,32 @@ class Case:
     label: str
     in_flight: int
     layouts: Sequence[Layout]
+    seconds: float
+    """It is measured for this long in each round."""
+    stored: str = ""
+    """An answer is given when its change is stored there."""
+    figure: str = "rate"
+    """The table shows this attribute of its samples."""
+    is_repeated: bool = True
+    """A case that counts, and takes no times, is measured in the first round only."""
 
 
 def measure(cases: Sequence[Case], rounds: int, window: Window, directory: Path) -> Iterator[tuple[Case, Sample]]:
-    """The samples as they come. `directory` is made for each and removed afterwards."""
+    """Yield the samples as they come.
+
+    Each case puts its own load and seconds into `window`. `directory` is made for each sample and removed afterwards.
+    """
     turns = [(case, _fastest(case, window, directory)) for case in cases]
     for number in range(rounds):
         for case, layout in turns[::-1] if number % 2 else turns:
-            yield case, _sample(layout, replace(window, in_flight=case.in_flight), directory)
+            if case.is_repeated or number == 0:
+                yield case, _sample(layout, replace(window, in_flight=case.in_flight, seconds=case.seconds), directory)
 
 
 def _fastest(case: Case, window: Window, directory: Path) -> Layout:
     if len(case.layouts) == 1:
         return case.layouts[0]
-    trial = replace(window, in_flight=case.in_flight, seconds=min(window.seconds, TRIAL_SECONDS), profiler="")
+    trial = replace(window, in_flight=case.in_flight, seconds=min(case.seconds, TRIAL_SECONDS), profiler="")
     return max(case.layouts, key=lambda layout: _sample(layout, trial, directory).rate)
 
 
@@ -56,7 +68,7 @@ def _sample(layout: Layout, window: Window, directory: Path) -> Sample:
         if any(directory.iterdir()):
             os.sync()  # The kernel would otherwise write the files of the set-up during the window.
         return peer.measure(window)
-    except AssertionError:
+    except Exception:  # noqa: BLE001
         # A server that ends or hangs misses its target, and the other cases are still measured.
         traceback.print_exc()
         return Sample(seconds=window.seconds, errors=Counter(["the round failed"]))

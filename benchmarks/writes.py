@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks import mail
-from benchmarks.load import SECTOR_BYTES
+from benchmarks.load import SECTOR_BYTES, Sample, Window
 from benchmarks.peers.nodes import NAMES
 from benchmarks.peers.ours import Served
 from tests.chaos.volumes import LoopVolume
@@ -77,6 +77,22 @@ def written_in_a_day(*, is_idle: bool = False, python: Path | None = None) -> Wr
         Written((end.bytes - start.bytes) * scale, (end.flushes - start.flushes) * scale)
         for start, end in zip(before, after, strict=True)
     )
+
+
+class QuietSite:
+    """This measurement as a case of `./run bench`. It starts and stops its nodes itself, on disks of their own."""
+
+    def __init__(self, directory: Path) -> None:
+        """The directory of the round stays empty."""
+
+    def start(self) -> None:
+        """There is nothing to prepare."""
+
+    def measure(self, window: Window) -> Sample:
+        return Sample(seconds=WINDOW_SECONDS, daily_gb=written_in_a_day().bytes / 1e9)
+
+    def stop(self) -> None:
+        """There is nothing left to end."""
 
 
 def _ask_for(seconds: float, address: str, stream: mail.Stream) -> None:

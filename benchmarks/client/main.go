@@ -42,16 +42,22 @@ type checker interface {
 var peers = map[string]peer{"etcd": openEtcd, "redis": openRedis, "valkey": openValkey, "postgres": openPostgres, "policy": openPolicy}
 
 // loop makes the checks of one caller until the run ends; what is answered within the measured time counts.
-func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stream.Tally, measuring *atomic.Bool) {
+func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stream.Tally, measuring, stop *atomic.Bool) {
+	decided := time.Now()
 	for begun, isDue := next(caller); isDue; begun, isDue = next(caller) {
 		passed, err := c.check(begun.Add(requestTimeout), mail.Next())
+		now := time.Now()
 		if measuring.Load() {
-			tally.Add(time.Since(begun).Microseconds(), passed, err)
+			tally.Add(now.Sub(begun).Microseconds(), passed, err)
+			tally.Waited(now.Sub(decided))
 		}
 		if err != nil {
 			time.Sleep(10 * time.Millisecond)
+		} else if !stop.Load() {
+			decided = now
 		}
 	}
+	tally.Waited(time.Since(decided)) // A pause that lasts until the end counts, too.
 }
 
 func (o options) trust() (*tls.Config, error) {
@@ -115,7 +121,7 @@ func main() {
 		running.Add(1)
 		go func(i int) {
 			defer running.Done()
-			loop(i, checkers[i], next, mail, &tallies[i], &measuring)
+			loop(i, checkers[i], next, mail, &tallies[i], &measuring, &stop)
 		}(i)
 	}
 	time.Sleep(time.Duration(*warmUp * float64(time.Second)))

@@ -1,1 +1,1 @@
-"""Replicated objects beside plain PySyncObj, and beside state machines that are written by hand."""
+"""Replicated objects beside plain PySyncObj."""

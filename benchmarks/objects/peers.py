@@ -41,13 +41,14 @@ def _measure_at_leader(nodes: Nodes, work: str, window: Window) -> Sample:
 
 
 class OurObjects(Embedded):
-    """Our objects and the machines that are written by hand, in one cluster with the default settings."""
+    """Our objects in a cluster with the default settings. `python` may be the interpreter of another checkout."""
 
     module = "benchmarks.objects.our_node"
 
-    def __init__(self, directory: Path, work: str = "", nodes: int = NODES) -> None:
-        super().__init__(directory)
-        self._work, self.names = work, self.names[:nodes]
+    def __init__(self, directory: Path, work: str = "", nodes: int = NODES, python: Path | None = None) -> None:
+        super().__init__(directory, python=python)
+        self._work = work
+        self.names = self.names[:nodes]
 
     def start(self) -> None:
         self.form_cluster()

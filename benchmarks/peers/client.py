@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -73,8 +73,15 @@ def wait_for_port(server: Child, port: int) -> None:
     eventually(is_listening, START_SECONDS, f"{server.name} listens")
 
 
-def measure(window: Window, peer: str, endpoints: Sequence[str], servers: Servers, *flags: str) -> Sample:
-    """Ask the servers as the client's file for `peer` does."""
+def measure(
+    window: Window,
+    peer: str,
+    endpoints: Sequence[str],
+    servers: Servers,
+    *flags: str,
+    on_begin: Callable[[], object] | None = None,
+) -> Sample:
+    """Ask the servers as the client's file for `peer` does. `on_begin` is called when the measured time begins."""
     arguments = [
         *(str(build()), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
         *("-seconds", str(window.seconds), "-warmup", str(window.warm_up)),
@@ -83,7 +90,7 @@ def measure(window: Window, peer: str, endpoints: Sequence[str], servers: Server
     meter = Meter(window, servers.children, servers.name_server)
     client = Child("load client", arguments, servers.directory / "client.log", pipes=True)
     try:
-        meter.follow([client])
+        meter.follow([client], on_begin)
     finally:
         client.kill()
     return meter.sample

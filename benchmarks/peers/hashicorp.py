@@ -1,7 +1,7 @@
 """hashicorp/raft, embedded: three processes of `benchmarks/raftnode` on loopback, with mutual TLS between them.
 
-All waiting checks share an entry, which is on the disks of a majority before any answer. The table is in memory,
-without snapshots.
+All waiting checks share an entry, which is on the disks of a majority before any answer. Changes of the table
+collect in memory, and are written to bbolt twice a second.
 """
 
 from __future__ import annotations

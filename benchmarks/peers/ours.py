@@ -1,19 +1,21 @@
-"""This library, as three node processes on loopback.
+"""This library, as node processes on loopback.
 
 They use mutual TLS, and a majority has done an fsync before each answer.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import subprocess
 import sys
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import raftcluster
-from benchmarks import caller, mail
+from benchmarks import caller, creation, mail
 from benchmarks.load import Sample, Window, allocated_bytes
 from benchmarks.peers import client
 from benchmarks.peers.nodes import NAMES, NODES, START_SECONDS, Nodes, Servers
@@ -68,6 +70,7 @@ class Served(Servers):
 
     Args:
         python: The interpreter of another checkout, whose command then runs the nodes.
+        nodes: The number of voters.
         extension: Whether the nodes use the C extension.
         rate: Checks a second that arrive at random times. Without it, each answer is followed by the next check.
         delay_ms: How long bytes travel from one node to another.
@@ -78,30 +81,52 @@ class Served(Servers):
         directory: Path,
         *,
         python: Path | None = None,
+        nodes: int = NODES,
         extension: bool = True,
         rate: float = 0,
         delay_ms: float = 0,
     ) -> None:
         super().__init__(directory)
-        self._program = Path(python or sys.executable).with_name("raftcluster")
+        self._python = python
+        self._names = [f"node{number}" for number in range(nodes)]
         self._has_extension = extension
         self._rate = rate
         self._delay_ms = delay_ms
 
     def start(self) -> None:
+        program = Path(self._python or sys.executable).with_name("raftcluster")
         name_server = _start_name_server(self)
-        addresses = _addresses(NODES)
+        addresses = _addresses(len(self._names))
         advertised = _start_relay(self, addresses, self._delay_ms) if self._delay_ms else addresses
-        self.policy_addresses = _addresses(NODES)
-        for name, listen, advertise, policy in zip(NAMES, addresses, advertised, self.policy_addresses, strict=True):
+        self.policy_addresses = _addresses(len(self._names))
+        for name, listen, advertise, policy in zip(
+            self._names, addresses, advertised, self.policy_addresses, strict=True
+        ):
             token = eventually(partial(self._invite, name), START_SECONDS, "a token") if self.children else ""
-            caller.create(str(self.directory / name), listen, advertised[0], token, advertise=advertise)
+            self._create(
+                directory=str(self.directory / name),
+                listen=listen,
+                first=advertised[0],
+                token=token,
+                advertise=advertise,
+            )
             options = ["--policy", f"inet:{policy}", "--nameserver", name_server]
             environment = _environment(extension=self._has_extension)
-            self.spawn(name, [self._program, "-C", self.directory / name, "serve", *options], env=environment)
+            self.spawn(name, [program, "-C", self.directory / name, "serve", *options], env=environment)
         for child in self.children:
             eventually(partial(self._is_ready, child), START_SECONDS, "all nodes vote and know the leader")
         self._client(NAMES[0]).greylist.configure(caller.SETTINGS)
+
+    def _create(self, **arguments: Any) -> None:
+        """Make a node's directory with the code that will run it, because an earlier release may lack our features."""
+        if self._python is None:
+            creation.create(**arguments)
+            return
+        command = [str(self._python), "-P", creation.__file__]
+        done = subprocess.run(
+            command, input=json.dumps(arguments), text=True, capture_output=True, timeout=START_SECONDS
+        )
+        assert done.returncode == 0, done.stderr
 
     def _client(self, name: str) -> Client:
         return Client(self.directory / name / "control.sock")
@@ -116,7 +141,7 @@ class Served(Servers):
         child.alive()
         with suppress(RaftclusterError):
             status = self._client(child.name).status()
-            return len(status["voters"]) == NODES and bool(status["leader"])
+            return len(status["voters"]) == len(self._names) and bool(status["leader"])
         return False
 
     def measure(self, window: Window) -> Sample:
@@ -124,6 +149,19 @@ class Served(Servers):
             window, "policy", self.policy_addresses, self, "-rate", str(self._rate), "-seed", str(window.seed)
         )
         return _complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
+
+
+class Failover(Served):
+    """`serve`, asked at the two followers. The leader is killed when the measured time begins."""
+
+    def measure(self, window: Window) -> Sample:
+        states = [self._client(name).status() for name in self._names]
+        (place,) = [number for number, state in enumerate(states) if state["id"] == state["leader"]]
+        leader = self.children[place]
+        survivors = Servers(self.directory)
+        survivors.children = [child for child in self.children if child is not leader]
+        endpoints = [address for number, address in enumerate(self.policy_addresses) if number != place]
+        return client.measure(window, "policy", endpoints, survivors, on_begin=leader.kill)
 
 
 class Embedded(Nodes):

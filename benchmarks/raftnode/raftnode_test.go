@@ -1,12 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"encoding/binary"
-	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -160,22 +160,27 @@ func TestGreylist(t *testing.T) {
 	if _, wrong := greylist.Apply(&raft.Log{Data: asked[:20]}).(error); !wrong {
 		t.Fatal("half a check is accepted")
 	}
-	snapshot, _ := greylist.Snapshot()
-	sink := &sink{}
-	if err := snapshot.Persist(sink); err != nil {
-		t.Fatal(err)
-	}
-	restored := newTable()
-	if err := restored.Restore(io.NopCloser(&sink.Buffer)); err != nil {
-		t.Fatal(err)
-	}
-	if key := *(*[keyBytes]byte)(asked); *restored.at(key) != *greylist.at(key) || len(restored.places) != 1 {
-		t.Fatal("a snapshot is another table")
-	}
 }
 
-type sink struct{ bytes.Buffer }
-
-func (s *sink) Close() error  { return nil }
-func (s *sink) ID() string    { return "" }
-func (s *sink) Cancel() error { return nil }
+func TestRecordsReturnFromTheDisk(t *testing.T) {
+	greylist := newTable()
+	var err error
+	if greylist.disk, err = openStored(filepath.Join(t.TempDir(), "table.db")); err != nil {
+		t.Fatal(err)
+	}
+	apply := func(now uint64, checks []byte) []verdict {
+		return greylist.Apply(&raft.Log{Data: append(binary.BigEndian.AppendUint64(nil, now), checks...)}).([]verdict)
+	}
+	asked, _ := check(nil, [nodeBytes]byte{'a'}, "192.0.2.7", "a@example.org", "b@example.org")
+	apply(1_000, asked)
+	greylist.disk.begun = time.Time{} // A checkpoint is due.
+	for apply(1_000, nil); greylist.disk.frozen != nil; apply(1_000, nil) {
+		runtime.Gosched()
+	}
+	if len(greylist.places) != 0 {
+		t.Fatal("the record is still in memory")
+	}
+	if got := apply(1_000+delay, asked)[0]; got != (verdict{pass: true, delayed: delay}) {
+		t.Fatalf("the verdict is %+v", got)
+	}
+}

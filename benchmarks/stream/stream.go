@@ -3,11 +3,13 @@ package stream
 
 import (
 	"fmt"
+	"math"
 	"net/netip"
 	"os"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 )
 
 // DelayMs is mail.DELAY, for the greylists that are written here.
@@ -90,6 +92,7 @@ type Result struct {
 	Seconds      float64        `json:"seconds"`
 	Microseconds [][2]int64     `json:"microseconds"`
 	Errors       map[string]int `json:"errors"`
+	PauseSeconds float64        `json:"pause_seconds"`
 }
 
 // Tally is what one caller has seen within the measured time.
@@ -97,6 +100,14 @@ type Tally struct {
 	latencies []int64
 	passed    int
 	errors    []string
+	pause     time.Duration
+}
+
+// Waited notes a time in which the caller got no decided answer.
+func (t *Tally) Waited(pause time.Duration) {
+	if pause > t.pause {
+		t.pause = pause
+	}
 }
 
 func (t *Tally) Add(microseconds int64, passed bool, err error) {
@@ -116,6 +127,7 @@ func (s *Stream) Sum(tallies []Tally, seconds float64) Result {
 	counts := map[int64]int64{}
 	for _, tally := range tallies {
 		sum.Checks += len(tally.latencies)
+		sum.PauseSeconds = math.Max(sum.PauseSeconds, tally.pause.Seconds())
 		sum.Passed += tally.passed
 		for _, text := range tally.errors {
 			sum.Errors[text]++

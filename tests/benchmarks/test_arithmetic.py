@@ -12,14 +12,31 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from benchmarks import report, rounds
-from benchmarks.cases import RATIOS, Ratio, groups
+from benchmarks.cases import HEADINGS, RATIOS, Ratio, groups
 from benchmarks.load import Sample, Window, quantile
-from benchmarks.results import Results, Row
+from benchmarks.results import ROOT, Results, Row
 
 
 def sample(rate: float, p99_ms: float = 1.0, **more: Any) -> Sample:
     return Sample(checks=int(rate * 2), seconds=2.0, p99_ms=p99_ms, **more)
+
+
+def row(*samples: Sample) -> Row:
+    return Row("label", 64, 20, "2 of 3 disks", "rate", [*samples])
+
+
+def whole_run() -> Results:
+    """Return a run of all published cases, each with the same two samples."""
+    samples = [sample(100, pause_seconds=pause, daily_gb=2, triplets=1000, table_bytes=500_000) for pause in (1, 2)]
+    rows = {
+        case.name: Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, samples)
+        for group in HEADINGS
+        for case in groups()[group]
+    }
+    return Results("abc", "two cores", 1, "release 0.2", rows)
 
 
 @dataclass
@@ -40,72 +57,101 @@ class Recorder:
     def measure(self, window: Window) -> Sample:
         self.events.append(f"{self.name}{window.in_flight}")
         assert self.rate, "the server has ended"
-        return sample(self.rate)
+        return Sample(checks=int(self.rate * window.seconds), seconds=window.seconds)
 
 
 def test_layouts_are_chosen_once_and_systems_run_alone_in_alternating_order(tmp_path: Path) -> None:
     events: list[str] = []
     a, b, c = (partial(Recorder, name, rate, events) for name, rate in {"a": 1, "b": 1, "c": 2}.items())
-    cases = [rounds.Case("ours", "", 1, [a]), rounds.Case("theirs", "", 8, [b, c])]
+    cases = [rounds.Case("ours", "", 1, [a], 1), rounds.Case("theirs", "", 8, [b, c], 1)]
     taken = rounds.measure(cases, 2, Window(0, 1, 0, tmp_path), tmp_path / "data")
     assert [case.name for case, _ in taken] == ["ours", "theirs", "theirs", "ours"]
     assert "".join(events) == "(b8)(c8)(a1)(c8)(c8)(a1)"
 
 
 def test_a_system_that_ends_fails_its_round_and_the_run_goes_on(tmp_path: Path) -> None:
-    cases = [rounds.Case("", "", 1, [partial(Recorder, "", rate, [])]) for rate in (0, 5)]
+    cases = [rounds.Case("", "", 1, [partial(Recorder, "", rate, [])], 1) for rate in (0, 5)]
     taken = rounds.measure(cases, 1, Window(0, 1, 0, tmp_path), tmp_path / "data")
     assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
 
 
-def test_every_ratio_is_between_two_cases() -> None:
-    names = [case.name for group in groups(None, "").values() for case in group]
+def test_each_case_has_its_seconds_and_one_that_counts_is_measured_once(tmp_path: Path) -> None:
+    layouts = [partial(Recorder, "", 1, [])]
+    cases = [rounds.Case("timed", "", 1, layouts, 5), rounds.Case("counted", "", 1, layouts, 60, is_repeated=False)]
+    taken = rounds.measure(cases, 2, Window(0, 0, 0, tmp_path), tmp_path / "data")
+    assert [(case.name, each.seconds) for case, each in taken] == [("timed", 5), ("counted", 60), ("timed", 5)]
+
+
+def test_names_of_cases_are_unique() -> None:
+    names = [case.name for group in groups().values() for case in group]
     assert len(set(names)) == len(names)
-    assert {name for ratio in RATIOS for name in (ratio.case, ratio.against)} == set(names)
+
+
+@pytest.mark.parametrize("ratio", [ratio for ratio in RATIOS if ratio.against], ids=lambda ratio: ratio.case)
+def test_both_sides_of_a_ratio_run_equally_long(ratio: Ratio) -> None:
+    seconds = {case.name: case.seconds for group in groups().values() for case in group}
+    assert seconds[ratio.case] == seconds[ratio.against]
+
+
+def test_the_published_run_measures_every_target() -> None:
+    verdicts = report.targets(whole_run()).splitlines()[2:]
+    assert len(verdicts) == len([ratio for ratio in RATIOS if ratio.reach])
 
 
 def test_targets_are_judged_by_the_ratios_of_the_rounds() -> None:
     rows = {
-        "a": Row("", 256, [sample(80, 2), sample(90, 2), sample(900, 2)]),
-        "b": Row("", 256, [sample(100), sample(900), sample(1000)]),
+        "serve": row(sample(400, 2), sample(90, 2), sample(9000, 2)),
+        "postgrey": row(sample(100, 5), sample(900, 5), sample(1000, 5)),
     }
-    assert report.judge(Ratio("a", "b", 0.7, 1), rows) == ("0.80 (0.10-0.90) of `b`", "≥ 0.7 met, aim ≥ 1 **missed**")
-    assert report.judge(Ratio("a", "b", 1.5, figure="p99_ms"), rows) == (
-        "p99: 2.00 (2.00-2.00) of `b`",
-        "≤ 1.5 **missed**",
-    )
+    assert report.targets(Results("", "", 1, "", rows)).splitlines()[2:] == [
+        "| `serve` | rate, times `postgrey` | 4.00 (0.10-9.00) | ≥ 3.5 met | ≥ 5 **missed** |",
+        "| `serve` | p99, times `postgrey` | 0.40 (0.40-0.40) | ≤ 0.5 met | ≤ 0.3 **missed** |",
+    ]
 
 
-def test_no_target_is_met_against_a_rival_that_fails() -> None:
-    for failing in (sample(1, errors=Counter(["timeout"])), sample(0)):
-        rows = {"a": Row("", 1, [sample(100)]), "b": Row("", 1, [failing])}
-        assert report.judge(Ratio("a", "b", 2), rows)[1] == "≥ 2 **missed**"
+@pytest.mark.parametrize("failing", [sample(1, errors=Counter(["timeout"])), sample(0)])
+def test_no_target_is_met_against_a_rival_that_fails(failing: Sample) -> None:
+    rows = {"a": row(sample(100)), "b": row(failing)}
+    assert report.verdict(Ratio("a", "b"), 2, rows) == "≥ 2 **missed**"
 
 
 def test_the_table_of_an_interrupted_run_comes_from_its_file(tmp_path: Path) -> None:
-    sizes = {"server_seconds": 0.02, "load_seconds": 0.002, "memory_bytes": 9e7, "triplets": 1e5, "table_bytes": 2e7}
     rows = {
-        "postgrey": Row("theirs", 64, [sample(50, errors=Counter(["timeout"]))]),
-        "serve": Row("ours", 64, [sample(rate, **sizes) for rate in (100, 900, 200)]),
+        "postgrey": row(sample(50, errors=Counter(["timeout"]))),
+        "serve": row(*(sample(rate, server_seconds=0.02) for rate in (100, 9000, 2004))),
+        "many": row(sample(0, errors=Counter(["the round failed"]))),
     }
-    results = Results("abc", "a machine", 30, 1, rows)
+    results = Results("abc", "a machine", 1, "", rows)
     results.save(tmp_path / "results.json")
     assert Results.load(tmp_path / "results.json") == results
-    theirs, ours = report.table(results).splitlines()[2:4]
-    assert "| 50 (50-50), 1 failed |" in theirs
-    assert "| 200 (100-900) | 1.0 | 2.00 (2.00-2.00) of `postgrey`" in ours
-    assert ours.endswith("| 50.0 (5.0, 0.0) | 90 | 200 |")
+    theirs, ours = report.table(results).splitlines()[3:5]
+    assert theirs.endswith("| **1 failed** |")
+    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 of `postgrey`")
 
 
-def test_bursts_and_runs_that_lack_the_extension_are_not_published() -> None:
-    assert report.objections(Results("", "", 30, 1, {"a": Row("", 1, [sample(1)])})) == []
-    outdated = {"a": Row("", 1, [sample(1, warning="outdated")])}
-    assert report.objections(Results("", "", 29, 1, outdated)) == ["a: outdated", "rounds of less than 30 s are bursts"]
+def test_a_run_that_is_partial_or_short_or_lacks_the_extension_is_not_published() -> None:
+    results = whole_run()
+    assert report.objections(results) == []
+    results.rows["serve"].samples = [sample(1, warning="outdated")]
+    results.rows["many"].seconds = 3
+    del results.rows["etcd"]
+    assert report.objections(results) == ["serve: outdated", "the run lacks etcd", "--seconds has shortened many"]
 
 
-def test_the_page_has_the_place_for_the_table() -> None:
-    text = report.PAGE.read_text()
-    assert text.index(report.BEGIN) < text.index(report.END)
+def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the_page(tmp_path: Path) -> None:
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "benchmarks").mkdir()
+    before = (ROOT / report.PAGE).read_text()
+    (tmp_path / report.PAGE).write_text(before)
+    report.write(whole_run(), tmp_path)
+    page = (tmp_path / report.PAGE).read_text()
+    assert page.startswith(before[: before.index(report.BEGIN)])
+    assert page.endswith(before[before.index(report.END) :])
+    assert "| 1.00 (1.00-1.00) of release 0.2 |" in page
+    assert "| a pause of 1.50 (1.00-2.00) s |" in page
+    assert "each of 1,000 triplets took 500 bytes" in page
+    assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in (tmp_path / report.TARGETS).read_text()
+    assert Results.load(tmp_path / report.SAMPLES) == whole_run()
 
 
 def test_quantiles_are_the_latency_that_so_many_had_at_most() -> None:
