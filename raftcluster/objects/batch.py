@@ -18,6 +18,7 @@ class Sender(Protocol):
     """What does the work of a `Batch`. `batch_sender.BatchSender` implements it, and describes the methods."""
 
     def __len__(self) -> int: ...
+    def outcomes(self) -> list[Any]: ...
     def add(self, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> None: ...
     def call(self) -> list[Any]: ...
     async def acall(self) -> list[Any]: ...
@@ -47,6 +48,11 @@ class Batch(Generic[P, R]):
 
     def __len__(self) -> int:
         return len(self._sender)
+
+    @property
+    def outcomes(self) -> list[R | Rejected]:
+        """The outcomes that are known so far. After an error these are the first ones, and later calls are in doubt."""
+        return self._sender.outcomes()
 
     def add(self, *arguments: P.args, **named: P.kwargs) -> None:
         """Add a call with these arguments, which are checked and copied. Nothing is sent yet.
@@ -81,6 +87,6 @@ class Batch(Generic[P, R]):
 
         Args:
             callback: It is called as `callback(outcomes, None)` or `callback(None, error)`. It runs on a thread of the
-                node or worker, so it must not block. If there is nothing to send, it is called at once.
+                node or worker, so it must not block. If nothing is sent, as for an empty batch, it is called at once.
         """
         self._sender.submit(callback)

@@ -33,7 +33,7 @@ from raftcluster.objects.methods import Signature
 
 FEATURE: Final = CORE_FEATURES.feature_of["engine rule batch"]
 
-COMMAND_CALLS: Final = 1_000
+COMMAND_CALLS: Final = 1_024
 """One command runs at most this many calls, because all other calls wait meanwhile. All nodes must agree on it."""
 COMMAND_BYTES: Final = limits.OPERATION_BYTES // 2
 """The arguments in a command of several calls may together be this large."""

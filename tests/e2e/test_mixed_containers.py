@@ -1,4 +1,4 @@
-"""The commands that `Set` and `Counter` have gained, while real processes of release 0.2 are upgraded one by one."""
+"""Batches, and the new commands of `Set` and `Counter`, while real processes of release 0.2 are upgraded one by one."""
 
 from __future__ import annotations
 
@@ -67,6 +67,15 @@ def test_new_commands_wait_for_the_last_member_and_old_programs_go_on(
     assert call(mx1, mx1, "tags", "pop", 1) == {"value": 2}
     assert call(old_worker, mx1, "tags", "add", "red") == {"value": True}
     assert call(mx1, mx2, "tags", "remove", "r") == {"value": 1}
+
+    def add_in_batch(node: Process, deadline: float) -> Any:
+        return mx1.ask("call_batch", socket_of(node), "visits", "add", [[1, "batch"], [2, "batch"]], deadline)
+
+    eventually(lambda: add_in_batch(mx1, 1.0)["error"][::2] == ["feature-missing", "mx2"], SECONDS)
+    assert add_in_batch(mx2, SECONDS)["error"][:2] == [
+        "feature-missing",
+        "the node runs release 0.2 of raftcluster, which lacks the feature raftcluster.batches",
+    ]
     mx1.do("verify")
 
     upgrade(mx2)
@@ -77,4 +86,5 @@ def test_new_commands_wait_for_the_last_member_and_old_programs_go_on(
     assert call(old_worker, mx2, "visits", "add") == {"value": 8}
     assert call(old_worker, mx2, "blocked", "discard", "c") == {"value": True}
     assert call(old_worker, mx2, "tags", "pop", 1) == {"value": 3}
+    assert add_in_batch(mx2, SECONDS) == {"value": [1, 3]}
     mx2.do("verify")

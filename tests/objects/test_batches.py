@@ -13,7 +13,18 @@ from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
 from raftcluster.codec import pack
 from raftcluster.internal import limits
 from raftcluster.internal.feature_gate import CORE_FEATURES
-from raftcluster.objects import Counter, Dict, Replicated, Table, command, read
+from raftcluster.objects import (
+    Counter,
+    Dict,
+    Queue,
+    QueueFull,
+    RateExceeded,
+    RateLimit,
+    Replicated,
+    Table,
+    command,
+    read,
+)
 from raftcluster.objects.batch_command import COMMAND_CALLS, FEATURE, batch_command
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.objects.hosts import handle
@@ -163,6 +174,23 @@ def test_arguments_are_copied_when_they_are_added():
     assert dict(lists.items()) == {"a": [1], "b": [1, 1]}
 
 
+def test_a_full_queue_and_a_rate_limit_reject_only_the_calls_beyond_their_bounds():
+    class Jobs(Queue[str], name="jobs"): ...
+
+    class Rates(RateLimit, name="rates"): ...
+
+    jobs, _ = handle(Jobs)
+    first, second, third = filled(jobs.put, [(item, 0, 2) for item in "abc"]).call()
+    assert isinstance(third, QueueFull)
+    taken = filled(jobs.take, [()] * 3).call()
+    assert [each and (each.id, each.item) for each in taken] == [(first, "a"), (second, "b"), None]
+    rates, _ = handle(Rates)
+    batch = rates.take.batch()
+    for count in (3, 3, 2):
+        batch.add("anna", count, limit=5, seconds=60)
+    assert [type(each) if isinstance(each, Rejected) else each for each in batch.call()] == [2, RateExceeded, 0]
+
+
 def test_an_empty_batch_needs_no_cluster():
     bank, host = handle(Bank)
     host.failure = Unavailable("no quorum")
@@ -212,6 +240,7 @@ def test_an_interrupted_batch_goes_on_where_it_has_stopped(monkeypatch, send, nu
     fail_at(host, monkeypatch, number, error, is_applied=isinstance(error, OutcomeUnknown))
     with pytest.raises(raised, match=error.message):
         send(batch)
+    assert batch.outcomes == list(range(1, (number - 1) * COMMAND_CALLS + 1))
     assert send(batch) == list(range(1, 2_101))
     assert visits.get() == 2_100
 
@@ -234,7 +263,7 @@ def test_a_repetition_under_once_gets_the_first_outcomes_and_applies_the_rest(mo
 
 def test_one_log_entry_holds_few_calls_however_small_they_are():
     size = len(pack(batch_command("draw", [{}] * COMMAND_CALLS)))
-    assert limits.ENTRY_BYTES // size * COMMAND_CALLS <= 16_000
+    assert limits.ENTRY_BYTES // size * COMMAND_CALLS <= 16_384
 
 
 @pytest.mark.parametrize(
@@ -262,12 +291,12 @@ def test_nodes_and_workers_send_batches_in_all_three_ways():
         for number, host in enumerate((cluster[follower], cluster.worker(follower))):
             for way, send in enumerate(ways):
                 account = f"account{number}{way}"
-                calls = [(account, -1), *[(account, 1)] * 1_001]
+                calls = [(account, -1), *[(account, 1)] * COMMAND_CALLS]
                 refused, *balances = send(filled(Bank(host, deadline=PATIENT).book, calls))
                 assert comparable(refused) == comparable(
                     Overdrawn(f"{account} lacks 1", subject=account, remedy="pay in")
                 )
-                assert balances == list(range(1, 1_002))
+                assert balances == list(range(1, COMMAND_CALLS + 1))
 
         request = os.urandom(16)
         for host in (cluster[0], cluster.worker(1), cluster[2]):
@@ -276,6 +305,31 @@ def test_nodes_and_workers_send_batches_in_all_three_ways():
         with once(request), pytest.raises(Rejected) as caught:
             Bank(cluster[0], deadline=PATIENT).book("once")
         assert caught.value.code == "id-reused"
+
+
+def test_a_batch_that_is_sent_again_after_a_lost_quorum_and_a_cancellation_applies_each_call_once():
+    calls = 8 * COMMAND_CALLS
+    with Cluster(3, Visits) as cluster:
+        node = cluster[(cluster.leader() + 1) % 3]
+        assert filled(Visits(node, deadline=PATIENT).add, [(0,)]).call() == [0]
+        batch = filled(Visits(node, deadline=0.5).add, [()] * calls)
+
+        async def cancel_after_a_part():
+            task = asyncio.create_task(batch.acall())
+            while not batch.outcomes and not task.done():
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+            return batch.outcomes
+
+        eventually(lambda: asyncio.run(cancel_after_a_part()))
+        cluster.partition([0], [1], [2])
+        with pytest.raises(OutcomeUnknown, match="are known to be done"):
+            batch.call()
+        cluster.heal()
+        eventually(lambda: isinstance(submitted(batch), list))
+        assert batch.outcomes == list(range(1, calls + 1))
+        assert Visits(node, deadline=PATIENT).get() == calls
 
 
 def test_large_and_defective_calls_get_the_outcomes_of_single_calls():

@@ -172,6 +172,15 @@ class Member:
         with raftcluster.Worker(socket, timeout=SECONDS) as worker:
             return getattr(kind(worker, deadline=SECONDS), method)(*arguments)
 
+    def call_batch(self, socket: str, name: str, method: str, calls: list[list[Any]], deadline: float) -> Any:
+        """Do as `call_object` does, with a batch of these calls. It needs release 0.3."""
+        (kind,) = (type(each) for each in self.machines if each.name == name)
+        with raftcluster.Worker(socket, timeout=SECONDS) as worker:
+            batch = getattr(kind(worker, deadline=deadline), method).batch()
+            for arguments in calls:
+                batch.add(*arguments)
+            return batch.call()
+
     def hold(self, mark: str) -> str:
         """Hand a message with this subject to the node's quarantine, and return its id."""
         from tests.released import held_mail
