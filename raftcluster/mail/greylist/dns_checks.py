@@ -183,31 +183,53 @@ class DnsChecks:
         request: CheckRequest,
         on_final: OnVerdict,
         end: float,
-        deferral: Verdict | None,
+        verdict: Verdict | None,
         error: RaftclusterError | None,
     ) -> None:
         """Find the final verdict after the decider's."""
-        mail, settings = request.mail, request.current.settings
-        is_open = deferral is not None and deferral.seconds_left and deferral.reason in ("new", "early")
-        question = self.question_after_deferral(settings, mail) if is_open else None
-        if deferral is None or question is None:
-            self._review_correspondent(request, on_final, end, deferral, error)
+        if verdict is not None and is_open_deferral(verdict):
+            self.review_deferral(request.current, request.mail, lambda: request, on_final, end, verdict)
+        else:
+            self._review_correspondent(request, on_final, end, verdict, error)
+
+    def review_deferral(
+        self,
+        current: SettingsRevision,
+        mail: Mail,
+        make_request: Callable[[], CheckRequest],
+        on_final: OnVerdict,
+        end: float,
+        deferral: Verdict,
+    ) -> None:
+        """Find the final verdict after a deferral that DNS may still change.
+
+        `make_request` returns the request that was deferred. A mail of a batch has none yet, and needs one only if SPF
+        passes.
+        """
+        settings = current.settings
+        question = self.question_after_deferral(settings, mail)
+        if question is None:
+            on_final(deferral, None)
             return
         began = time.monotonic()
-        has_pools = request.current.has_aliases and settings.pools
+        has_pools = current.has_aliases and settings.pools
 
-        def repeat(pool: str, then: OnVerdict, until: float, *, is_vouched: bool = False) -> None:
+        def repeat(request: CheckRequest, pool: str, then: OnVerdict, until: float, is_vouched: bool = False) -> None:
             self._repeat(request.repeated(mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
 
         def on_facts(facts: DnsFacts) -> None:
+            if facts.spf.result != "pass":
+                on_final(deferral, None)
+                return
+            request = make_request()
             if request.may_be_allowed and is_exempt(settings, mail, facts):
-                if request.current.has_aliases:  # The record must not go on waiting for a retry that never comes.
-                    repeat(facts.spf.domains[0], lambda *_: on_final(_PASSED, None), end, is_vouched=True)
+                if current.has_aliases:  # The record must not go on waiting for a retry that never comes.
+                    repeat(request, facts.spf.domains[0], lambda *_: on_final(_PASSED, None), end, is_vouched=True)
                 else:
                     on_final(self._exempt(SPF), None)
             elif has_pools and (pool := spf_pool(mail, facts)):
-                repeat(pool, on_verdict, end)
-            elif request.may_be_allowed and request.current.has_aliases and may_be_correspondent(settings, mail, facts):
+                repeat(request, pool, on_verdict, end)
+            elif request.may_be_allowed and current.has_aliases and may_be_correspondent(settings, mail, facts):
                 self._repeat(request.repeated(mail, is_authentic=True), on_verdict, end)
             else:
                 on_final(deferral, None)
@@ -222,7 +244,7 @@ class DnsChecks:
         def on_late(facts: DnsFacts) -> None:
             """Record the pool of a first attempt for its retry."""
             if has_pools and deferral.reason == "new" and (pool := spf_pool(mail, facts)):
-                repeat(pool, lambda *_: None, time.monotonic() + core_limits.CALL_SECONDS)
+                repeat(make_request(), pool, lambda *_: None, time.monotonic() + core_limits.CALL_SECONDS)
 
         self.lookups.ask(question, (end - began) * DNS_SHARE, on_facts, on_late)
 
@@ -250,6 +272,11 @@ class DnsChecks:
         for _, group in groupby(ready, lambda each: each[2] // _END_STEP_SECONDS):
             checks = list(group)
             self._decider.submit_many([each[:2] for each in checks], checks[0][2])
+
+
+def is_open_deferral(verdict: Verdict) -> bool:
+    """Return True if the verdict makes a triplet wait, and an answer of DNS may shorten that wait."""
+    return bool(verdict.seconds_left) and verdict.reason in ("new", "early")
 
 
 def objection(facts: DnsFacts) -> str:

@@ -546,6 +546,24 @@ def test_a_known_pool_takes_one_command_and_no_other_thread(
     assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
+def test_a_deferred_mail_is_packed_again_only_if_spf_passes(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    packed_again = []
+
+    def make_request(*arguments: Any) -> CheckRequest:
+        request = CheckRequest(*arguments)
+        packed_again.append(request.mail.sender)
+        return request
+
+    monkeypatch.setattr("raftcluster.mail.greylist.batches.CheckRequest", make_request)
+    server.spf("shop.example", POOL)
+    server.spf("forged.example", "-all")
+    senders = ["a@forged.example", "a@without-spf.example", "a@shop.example"]
+    assert [greylist.check(**MAIL | {"sender": each}, deadline=60).reason for each in senders] == ["new"] * 3
+    assert packed_again == ["a@shop.example"]
+
+
 def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -628,6 +646,25 @@ def test_the_cache_saves_questions_and_is_bounded(server: NameServer, monkeypatc
 
     asyncio.run(ask_all())
     assert server.asked == list("abcb")
+
+
+def test_a_question_takes_no_task_of_its_own_and_outlasts_callers_that_give_up(server: NameServer) -> None:
+    server.add("a.example", "A", "192.0.2.1")
+    server.awake.clear()
+    resolver = CachingResolver(Nameservers.of(server.address))
+
+    async def ask_and_give_up() -> list[Any]:
+        callers = [asyncio.create_task(resolver.query("a.example", "A")) for _ in range(4)]
+        await asyncio.sleep(0)
+        assert asyncio.all_tasks() == {*callers, asyncio.current_task()}
+        callers[0].cancel()
+        callers[2].cancel()
+        await asyncio.wait([callers[0], callers[2]])
+        server.awake.set()
+        return await asyncio.wait_for(asyncio.gather(callers[1], callers[3]), 60)
+
+    assert asyncio.run(ask_and_give_up()) == [["192.0.2.1"]] * 2
+    assert server.asked == ["a.example"] * 2
 
 
 def test_a_silent_server_changes_no_verdict_is_an_alarm_and_is_soon_not_waited_for(

@@ -28,6 +28,8 @@ DNS_QUERY_SECONDS: Final = 5.0
 DNS_CACHE_BYTES: Final = 8_192 * KIB
 """The cache of answers may be this large, which is some 10,000 answers."""
 
+_UDP_WITHOUT_BLOCKING: Final = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+
 
 Texts = list[str] | None
 """Records as text: empty if there are none, None without a usable answer."""
@@ -56,7 +58,8 @@ class CachingResolver:
         self.nameservers = nameservers
         self._on_failure = on_failure
         self._cache: Cache[Key, CachedAnswer] = Cache(DNS_CACHE_BYTES)
-        self._pending: dict[Key, asyncio.Task[CachedAnswer]] = {}
+        self._pending: dict[Key, list[asyncio.Future[CachedAnswer | None]]] = {}
+        """These questions are under way. Each further caller has a future, which gets None if the first gives up."""
         self.failing: Collection[Server] = ()
         """The servers whose last probes have failed. They are asked after the others."""
 
@@ -76,21 +79,32 @@ class CachingResolver:
             self._cache.touch(key)
         return answer
 
-    def fetch(self, key: Key, *, is_block_list: bool = False) -> asyncio.Future[CachedAnswer]:
-        """Ask the name servers, and fill the cache."""
-        if key not in self._pending:
-            self._pending[key] = asyncio.create_task(self._fetch(key, is_block_list))
-        return asyncio.shield(self._pending[key])
+    async def fetch(self, key: Key, *, is_block_list: bool = False) -> CachedAnswer:
+        """Ask the name servers, and fill the cache.
 
-    async def _fetch(self, key: Key, is_block_list: bool) -> CachedAnswer:
+        The first caller asks in its own task, because another task would take several turns of the loop. Later callers
+        wait for its answer. If it is cancelled, the next of them asks again.
+        """
+        while key in self._pending:
+            shared: asyncio.Future[CachedAnswer | None] = asyncio.get_running_loop().create_future()
+            self._pending[key].append(shared)
+            if (answer := await shared) is not None:
+                return answer
+        waiting = self._pending.setdefault(key, [])
         name, kind = key
+        answer = None
         try:
             found = await (self.ask_block_list(name) if is_block_list else self.ask(name, kind))
+            texts, lifetime = found or (None, DNS_QUERY_SECONDS)
+            answer = CachedAnswer(texts, time.monotonic() + lifetime)
+            self._cache.put(key, answer, answer.expires, _size(texts))
         finally:
             del self._pending[key]
-        texts, lifetime = found or (None, DNS_QUERY_SECONDS)
-        answer = CachedAnswer(texts, time.monotonic() + lifetime)
-        self._cache.put(key, answer, answer.expires, _size(texts))
+            for shared in waiting:
+                if not shared.cancelled():
+                    shared.set_result(answer)
+        if waiting:
+            await asyncio.sleep(0)  # All callers go on in the same turn, so that their checks share a batch.
         return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
@@ -153,9 +167,9 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
     Each question is sent from a port of its own, which makes answers harder to forge.
     """
     end = time.monotonic() + deadline
+    family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
     try:
-        with socket.socket(socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM) as udp:
-            udp.setblocking(False)
+        with socket.socket(family, _UDP_WITHOUT_BLOCKING) as udp:
             udp.connect(_socket_address(server))
             message = await _exchange_by_udp(udp, question, deadline / 3)
             message = message or await _exchange_by_udp(udp, question, deadline * 2 / 3)

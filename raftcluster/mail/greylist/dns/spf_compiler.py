@@ -165,7 +165,7 @@ def _record(text: str, bits: int) -> _Record:
     spf.Budget().add_terms(others)
     if not text.isprintable():
         raise _Stop
-    parsed = spftrace.parse(others)
+    parsed = _cached_parse(others)
     other_terms = iter(parsed.terms)
     terms: list[spf.Network | spftrace.Term] = []
     ranges = []
@@ -183,3 +183,4 @@ def _record(text: str, bits: int) -> _Record:
 
 
 _cached_record: Final = lru_cache(maxsize=256)(_record)  # Many domains include the same few records.
+_cached_parse: Final = lru_cache(maxsize=256)(spftrace.parse)  # Without their networks, many records are equal.
