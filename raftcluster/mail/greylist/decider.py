@@ -54,6 +54,7 @@ VERDICTS_KEPT: Final = (
     4_096  # of each kind; equal ones are shared, because making one costs as much as packing its check
 )
 FRESH_SECONDS: Final = 1.0  # the greatest age of settings that exempt mail from the check
+READ_SECONDS: Final = 0.2  # A check waits this long for newer settings, because other checks may wait behind it.
 OUTAGE_SHARE: Final = 1 / 3  # of its deadline that an outage must have lasted before a check does not wait
 LOCAL_SHARE: Final = 0.2  # of its deadline that is kept at most for a decision by this node
 LEAST_SECONDS: Final = 0.001  # passed on when the deadline is over, so that the node reports that
@@ -83,12 +84,13 @@ class Decider:
         allowed_clients: AllowedClients,
         gate: FeatureGate,
         outage: Callable[[], Outage | None],
+        call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
         self._gate, self._outage = gate, outage
         self._given_up: Outage | None = None
         """The outage during which a check has last waited in vain."""
         self._host, self._local, self._allowed_clients = host, local, allowed_clients
-        self.inherited = InheritedRecords(host)
+        self.inherited = InheritedRecords(host, call_soon)
         self._lock = threading.Lock()
         self._read_at = 0.0
         self._degraded: OrderedDict[bytes, int] = OrderedDict()
@@ -104,10 +106,16 @@ class Decider:
 
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """Decide without waiting. Calls `on_verdict` exactly once, possibly before returning; it must not block."""
+        if request.current.settings.inherited:
+            on_adopted = partial(on_verdict, INHERITED, None)
+            self.inherited.adopt(request, on_adopted, partial(self._decide, request, on_verdict, end))
+        else:
+            self._decide(request, on_verdict, end)
+
+    def _decide(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
+        """Decide about a mail that does not pass by an inherited record."""
         current = request.current
-        if current.settings.inherited and self.inherited.adopt(request, seconds_until(end)):
-            on_verdict(INHERITED, None)
-        elif not current.replicate:
+        if not current.replicate:
             full = Unavailable("its own table takes no more", subject=self._host.name)
             self._decide_locally(request, on_verdict, full, partial(self.submit, request, on_verdict, end))
         elif self._local is not None and self._local.may_have(request.key):
@@ -147,24 +155,29 @@ class Decider:
 
         An exempt check is not submitted, so no answer of the cluster would bring newer settings.
         """
-        return self.refresh_settings() if self.known is None or self.is_stale else self.known
+        if self.known is None:
+            return self.refresh_settings()
+        return self.refresh_settings(READ_SECONDS) if self.is_stale else self.known
 
     @property
     def is_stale(self) -> bool:
         """True if `fresh_settings` would read."""
         return time.monotonic() > self._read_at + FRESH_SECONDS
 
-    def read(self, consistency: Consistency) -> SettingsRevision:
+    def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
         """The settings in the tables. Raises `Unavailable`, `OutcomeUnknown`, `StorageRefusal`."""
         return self._host.query(
-            NAME, lambda tables, _: self._adopt(read_settings(tables), tables), consistency=consistency
+            NAME,
+            lambda tables, _: self._adopt(read_settings(tables), tables),
+            consistency=consistency,
+            deadline=deadline,
         )
 
-    def refresh_settings(self) -> SettingsRevision:
+    def refresh_settings(self, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
         """Read the settings in this node's tables; if the node cannot read, the last known ones, or the defaults."""
         self._read_at = time.monotonic()
         try:
-            return self.read("local")
+            return self.read("local", deadline)
         except CANNOT_DECIDE:
             return self.known or SettingsRevision(0, {})
 

@@ -8,10 +8,15 @@ addresses, which expire like all others.
 
 from __future__ import annotations
 
+import logging
+from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal import forks
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.key_schemes import from_setting
@@ -25,6 +30,19 @@ from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import Verdict
 
 INHERITED: Final = Verdict(action=PASS, reason="inherited")
+INHERITED_LOOK_UPS: Final = 64
+"""The tick thread looks up this many mails in a row, so that a flood of checks does not delay its heartbeats."""
+
+log = logging.getLogger("raftcluster.greylist")
+
+
+class _LookUp(NamedTuple):
+    """A check that waits for the tick thread, with the arguments of `InheritedRecords.adopt`."""
+
+    request: CheckRequest
+    keys: list[bytes]
+    on_adopted: Callable[[], None]
+    on_unknown: Callable[[], None]
 
 
 def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: bool = True) -> list[bytes]:
@@ -52,30 +70,62 @@ def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables,
 class InheritedRecords:
     """The look-up for checks. Thread: any."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, call_soon: Callable[[Callable[[], None]], None]) -> None:
+        """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._host = host
+        self._call_soon = call_soon
         self._now = 0
         """The cluster time of the last look-up, by which schemes end."""
+        self._forget_waiting()
+        forks.on_fork(self, InheritedRecords._forget_waiting)
 
-    def has_keys(self, settings: Settings, mail: Mail) -> bool:
-        """True if `adopt` may wait for this mail."""
-        with suppress(TypeError, AttributeError):  # The check names the argument that has the wrong type.
-            return bool(inherited_keys(settings, mail, self._now))
-        return False
+    def _forget_waiting(self) -> None:
+        self._waiting: deque[_LookUp] = deque()
+        self._is_due = False
 
-    def adopt(self, request: CheckRequest, deadline: float) -> bool:
-        """Return True if the mail passes by an inherited record, and then give its triplet a record of its own.
+    def adopt(self, request: CheckRequest, on_adopted: Callable[[], None], on_unknown: Callable[[], None]) -> None:
+        """Call `on_adopted` if the mail passes by an inherited record, and otherwise `on_unknown`.
 
-        The call may wait for the tick thread.
+        The call does not wait for the tick thread, because other checks would wait behind it.
         """
-        keys = inherited_keys(request.current.settings, request.mail, self._now, request.may_be_allowed)
-        if not keys:
-            return False
+        if keys := inherited_keys(request.current.settings, request.mail, self._now, request.may_be_allowed):
+            self._waiting.append(_LookUp(request, keys, on_adopted, on_unknown))
+            self._schedule()
+        else:
+            on_unknown()
+
+    def _schedule(self) -> None:
+        """Have the next look-ups made soon. If the node has ended, all are made at once, and find nothing."""
+        if self._is_due or not self._waiting:
+            return
+        self._is_due = True
+        try:
+            self._call_soon(partial(self._look_up, INHERITED_LOOK_UPS))
+        except RaftclusterError:
+            self._look_up(len(self._waiting))
+
+    def _look_up(self, most: int) -> None:
+        """Make this many look-ups at most. After the node's end several threads may do so at once."""
+        for _ in range(most):
+            try:
+                request, keys, on_adopted, on_unknown = self._waiting.popleft()
+            except IndexError:
+                break
+            try:
+                if self._merge(request, keys):
+                    on_adopted()
+                else:
+                    on_unknown()
+            except Exception:  # One check must not end the tick thread.
+                log.exception("a check failed")
+        self._is_due = False
+        self._schedule()
+
+    def _merge(self, request: CheckRequest, keys: list[bytes]) -> bool:
+        """Return True if one of the keys has a record that passes, and then give the triplet a record of its own."""
         found = None
         with suppress(RaftclusterError):  # The check itself deals with a node that cannot read or submit.
-            found, now = self._host.query(
-                NAME, lambda tables, now: (read_inherited(request, keys, tables, now), now), deadline=deadline
-            )
+            found, now = self._host.query(NAME, lambda tables, now: (read_inherited(request, keys, tables, now), now))
             self._now = now
             if found is not None:
                 counters, expires = ((node_label(self._host.id), 0, 1),), now + request.current.waits.life

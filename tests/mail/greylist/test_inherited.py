@@ -1,17 +1,25 @@
-"""Inherited records at a real node, on each way that a check takes."""
+"""Inherited records, on each way that a check takes."""
 
 from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import raftcluster
+from raftcluster.errors import Unavailable
+from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.inherited_records import INHERITED_LOOK_UPS
+from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.helpers import eventually, free_ports
+from tests.support.local_host import LocalHost
 from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -42,3 +50,24 @@ def test_a_domain_that_sqlgrey_knew_passes(tmp_path: Path, replicate: bool) -> N
         assert asyncio.run(greylist.acheck(sender="c@example.net", **mail)).reason == "inherited"
         assert asyncio.run(greylist.acheck(sender="c@example.com", **mail)).reason == "new"
         eventually(lambda: greylist.check(sender="b@example.net", **mail).reason == "known", what="it has a record")
+
+
+def test_a_flood_of_checks_is_looked_up_in_parts_and_all_at_once_when_the_node_ends() -> None:
+    soon: list[Callable[[], None]] = []
+    answered: list[int] = []
+
+    def call_soon(work: Callable[[], None]) -> None:
+        if len(answered) > INHERITED_LOOK_UPS:
+            raise Unavailable("the node is closed")
+        soon.append(work)
+
+    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]), call_soon=call_soon)
+    greylist.configure({"inherited": "sqlgrey/24/64/9999999999"})
+    mails = [Mail("192.0.2.7", None, "a@example.net", f"{each}@example.org") for each in range(4 * INHERITED_LOOK_UPS)]
+    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    assert answered == []
+    soon.pop()()
+    assert len(answered) == INHERITED_LOOK_UPS
+    soon.pop()()
+    assert answered == list(range(len(mails)))
+    assert soon == []

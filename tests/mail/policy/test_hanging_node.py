@@ -1,0 +1,93 @@
+"""Postfix gets its answers from a real node whose tick thread or disk hangs."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from typing import Any, Final
+
+import pytest
+
+from raftcluster import Node
+from raftcluster.mail.greylist import decider
+from raftcluster.mail.policy.server import PolicyServer
+from raftcluster.storage.log import LogStore
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+from tests.support.policy_client import PolicyClient, request
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+PROMISED_SECONDS: Final = 2.0
+DEADLINE: Final = 0.3
+"""The server's deadline is shorter than the promise, so that the test also passes on a loaded machine."""
+UNDECIDED: Final = "DEFER_IF_PERMIT 4.3.0"
+MAILS: Final = (
+    ({"recipient": "postmaster@example.org"}, "DUNNO"),
+    ({"sasl_username": "user"}, "DUNNO"),
+    ({"recipient": "b@example.org"}, UNDECIDED),
+    ({"recipient": "c@example.org"}, UNDECIDED),
+)
+"""These are the attributes of requests and their answers. The first two are exempt, and so need fresh settings."""
+
+
+@contextmanager
+def hanging_tick_thread(node: Node) -> Iterator[None]:
+    hangs = threading.Event()
+    goes_on = threading.Event()
+
+    def hang() -> None:
+        hangs.set()
+        goes_on.wait()
+
+    node._runtime.post(hang)
+    try:
+        assert hangs.wait(60)
+        yield
+    finally:
+        goes_on.set()
+
+
+@contextmanager
+def hanging_disk(node: Node) -> Iterator[None]:
+    goes_on = threading.Event()
+    write = LogStore._write
+
+    def hang(*arguments: Any) -> Any:
+        goes_on.wait()
+        return write(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(LogStore, "_write", hang)
+        try:
+            yield
+        finally:
+            goes_on.set()
+
+
+@pytest.mark.parametrize(
+    ("hanging", "settings"),
+    [(hanging_tick_thread, {}), (hanging_tick_thread, {"inherited": "postgrey/24/64/9999999999"}), (hanging_disk, {})],
+    ids=["tick thread", "tick thread with inherited records", "disk"],
+)
+def test_every_request_is_answered_in_time(
+    hanging: Callable[[Node], AbstractContextManager[None]], settings: dict[str, str]
+) -> None:
+    with Cluster(1, replay=False) as cluster, ExitStack() as stack:
+        node = cluster[0]
+        node.greylist.configure({"on_unavailable": "defer", **settings})
+        node.greylist.preload()
+        server = stack.enter_context(closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=DEADLINE)))
+        server.start()
+        clients = [stack.enter_context(PolicyClient(server.address)) for _ in MAILS]
+        node.greylist._decider._read_at -= decider.FRESH_SECONDS
+        with hanging(node):
+            began = time.monotonic()
+            for client, (attributes, _) in zip(clients, MAILS, strict=True):
+                client.send(request(**attributes))
+            for client, (_, answer) in zip(clients, MAILS, strict=True):
+                assert client.answer().startswith(answer)
+            assert time.monotonic() - began < PROMISED_SECONDS
+        eventually(lambda: clients[0].ask(instance="2").startswith("DEFER_IF_PERMIT 4.2.0"))
