@@ -11,6 +11,10 @@ verdict and counts once.
    server in trouble: after malformed input, an incomplete request, or answers that are not read.
 2. All checks have the same time, so the oldest batch is the next to be overdue. A verdict after its deadline is
    dropped.
+3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
+   clients and operators make them, and must not delay heartbeats. One loop for both was measured, and was no faster.
+4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients, for at most
+   0.2 s each. After a read that has timed out, it goes on with what it knows.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Postfix gets its answers from a real node whose tick thread or disk hangs."""
+"""Postfix gets its answers from a real node whose tick thread or disk hangs, and no request holds the node up."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.mail.greylist import decider
+from raftcluster.mail.greylist.batches import Batches
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.storage.log import LogStore
 from raftcluster.testing import Cluster
@@ -91,3 +92,27 @@ def test_every_request_is_answered_in_time(
                 assert client.answer().startswith(answer)
             assert time.monotonic() - began < PROMISED_SECONDS
         eventually(lambda: clients[0].ask(instance="2").startswith("DEFER_IF_PERMIT 4.2.0"))
+
+
+def test_a_request_that_takes_long_to_examine_does_not_hold_up_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    hangs = threading.Event()
+    goes_on = threading.Event()
+    pack = Batches.pack
+
+    def hang(*arguments: Any) -> Any:
+        hangs.set()
+        goes_on.wait()
+        return pack(*arguments)
+
+    monkeypatch.setattr(Batches, "pack", hang)
+    with Cluster(1, replay=False) as cluster, ExitStack() as stack:
+        greylist = cluster[0].greylist
+        server = stack.enter_context(closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=60)))
+        server.start()
+        stack.callback(goes_on.set)
+        client = stack.enter_context(PolicyClient(server.address))
+        client.send(request())
+        assert hangs.wait(60)
+        assert greylist.check(client="192.0.2.8", sender="c@example.net", recipient="d@example.org").reason == "new"
+        goes_on.set()
+        assert client.answer().startswith("DEFER_IF_PERMIT 4.2.0")
