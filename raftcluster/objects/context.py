@@ -51,6 +51,9 @@ class Context(Protocol):
     def count(self, prefix: bytes) -> int:
         """Return the number of rows in the table with this prefix."""
 
+    async def aget(self, key: bytes) -> bytes | None:
+        """Do the same as `get`, from asyncio."""
+
     async def aread(self, request: Value) -> Value:
         """Make one of the library's own reads from asyncio. The module `definition` lists them."""
 
@@ -133,6 +136,9 @@ class Frame(ObjectRows):
 
     def _is_recursive(self) -> bool:
         return len({*self._calls}) < len(self._calls)
+
+    async def aget(self, key: bytes) -> bytes | None:
+        raise _cannot_wait("a table")
 
     async def aread(self, request: Value) -> Value:
         raise _cannot_wait("a table")

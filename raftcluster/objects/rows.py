@@ -86,7 +86,7 @@ def table_prefix(name: str) -> bytes:
 
 
 class ObjectRows:
-    """The rows of one object at one cluster time, during a command or read. Only the tick thread uses it."""
+    """The rows of one object at one cluster time, during a command or read. Only one thread uses it."""
 
     __slots__ = ("tables", "time")
 

@@ -1,0 +1,241 @@
+"""Reads of a row that change no thread, and linearizable reads that share a confirmation. The nodes are real."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter as Tally
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from raftcluster import Rejected, Unavailable
+from raftcluster.consensus.applier import Applier
+from raftcluster.consensus.ports import Bounds
+from raftcluster.consensus.queries import Queries
+from raftcluster.objects import Replicated, Table, command
+from raftcluster.objects.rows import ObjectRows
+from raftcluster.storage.overlay import Overlay
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+PATIENT = 30.0
+HALF_DONE = -1
+
+
+class Pair(Replicated, name="pair"):
+    """Between two entries both rows are equal, and neither is `HALF_DONE`."""
+
+    rows = Table(int, key=str)
+
+    @command
+    def step(self, fails: bool = False) -> int:
+        number = self.rows.get("first", 0) + 1
+        self.rows["first"] = HALF_DONE
+        self.rows["second"] = HALF_DONE
+        pause()
+        if fails:
+            raise Rejected("this step is undone")
+        self.rows["first"] = number
+        self.rows["second"] = number
+        return number
+
+
+def pause():
+    """Let other threads run in the middle of a command."""
+    threading.Event().wait(0.0002)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3, Pair, mail=False, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4)) as running:
+        Pair(running[0], deadline=PATIENT).step()
+        yield running
+
+
+def local(node, deadline=PATIENT):
+    return Pair(node, consistency="local", deadline=deadline)
+
+
+def count_calls(monkeypatch, owner, name):
+    """Return the number of calls of a method by the id of the calling thread. It grows with each call."""
+    calls = Tally()
+    original = getattr(owner, name)
+
+    def counted(*arguments, **named):
+        calls[threading.get_ident()] += 1
+        return original(*arguments, **named)
+
+    monkeypatch.setattr(owner, name, counted)
+    return calls
+
+
+@contextmanager
+def held_up(node):
+    """Keep the node's tick thread in the middle of a turn."""
+    entered = threading.Event()
+    released = threading.Event()
+    node._runtime.post(lambda: (entered.set(), released.wait(PATIENT)))
+    assert entered.wait(PATIENT)
+    try:
+        yield
+    finally:
+        released.set()
+
+
+@pytest.mark.parametrize("consistency", ["local", 60.0])
+def test_a_row_is_read_on_the_callers_thread(cluster, monkeypatch, consistency):
+    pair = Pair(cluster[1], consistency=consistency)
+    number = pair.step()
+    reads = count_calls(monkeypatch, ObjectRows, "get")
+    for read in (lambda: pair.rows["first"], lambda: asyncio.run(pair.rows.aget("first"))):
+        reads.clear()
+        eventually(lambda read=read: read() == number and reads[threading.get_ident()])
+
+
+def test_a_local_read_sees_whole_entries_and_its_own_commands_amid_checkpoints_and_a_snapshot(cluster, monkeypatch):
+    reads = count_calls(monkeypatch, ObjectRows, "get")
+    checkpoints = count_calls(monkeypatch, Overlay, "release")
+    snapshots = count_calls(monkeypatch, Applier, "reload")
+    leader = cluster.leader()
+    behind = (leader + 1) % 3
+    is_over = threading.Event()
+
+    def read_along(node):
+        pair = local(node)
+        last = 0
+        while not is_over.wait(0.0001):
+            for key in ("first", "second"):
+                number = pair.rows[key]
+                assert number >= last
+                last = number
+        return threading.get_ident()
+
+    def step_and_read(node, steps):
+        pair = local(node)
+        for _ in range(steps):
+            number = pair.step()
+            assert pair.rows["second"] >= number
+            with pytest.raises(Rejected, match="undone"):
+                pair.step(fails=True)
+
+    with ThreadPoolExecutor() as pool:
+        readers = [pool.submit(read_along, node) for node in cluster]
+        try:
+            for writer in [pool.submit(step_and_read, node, 10) for node in cluster]:
+                writer.result()
+            cluster.partition([behind])
+            first_missed = cluster[behind]._runtime.call(lambda replica: replica.journal.last_index) + 1
+            connected = [cluster[number] for number in range(3) if number != behind]
+
+            def is_cut_off():
+                step_and_read(connected[0], 2)
+                return all(each._replica.journal.first_index > first_missed + 5 for each in connected)
+
+            eventually(is_cut_off)
+            cluster.heal()
+            step_and_read(cluster[behind], 5)
+        finally:
+            is_over.set()
+        threads = [reader.result() for reader in readers]
+    assert all(reads[thread] for thread in threads)
+    assert checkpoints.total() > 3
+    assert snapshots.total() >= 1
+
+
+def test_a_local_read_keeps_its_deadline_while_the_tick_thread_hangs(cluster):
+    pair = local(cluster[0], deadline=0.05)
+    with held_up(cluster[0]):
+        with pytest.raises(Unavailable, match="did not answer in time"):
+            pair.rows.get("first")
+        with pytest.raises(Unavailable, match="did not answer in time"):
+            asyncio.run(pair.rows.aget("first"))
+
+
+def test_a_read_of_bounded_age_refuses_an_older_state(cluster):
+    follower = (cluster.leader() + 1) % 3
+    node = cluster[follower]
+    cluster.partition([follower])
+    try:
+        eventually(lambda: node._runtime.call(lambda replica: replica.queries.staleness()) > 0.05)
+        eventually(lambda: node.objects.try_get("pair", b"rows\0sfirst", None))
+        assert node.objects.try_get("pair", b"rows\0sfirst", 0.05) is None
+        with pytest.raises(Unavailable, match="older than"):
+            Pair(node, consistency=0.05, deadline=0.05).rows.get("first")
+    finally:
+        cluster.heal()
+
+
+def test_an_interrupted_read_does_not_hold_up_the_node(cluster):
+    def interrupt(tables, time):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        eventually(lambda: cluster[0]._runtime.try_query("pair", interrupt, None))
+    assert Pair(cluster[0]).step() > 0
+
+
+def test_a_read_must_not_use_a_handle_of_an_idle_node(cluster):
+    other = local(cluster[1])
+    with pytest.raises(Rejected, match="must not wait"):
+        cluster[0].query("pair", lambda tables, time: other.rows.get("first"))
+
+
+def test_a_task_that_reads_in_a_loop_lets_others_run(cluster):
+    async def work():
+        turns = []
+        for turn in range(20):
+            asyncio.get_running_loop().call_soon(turns.append, turn)
+            await local(cluster[0]).rows.aget("first")
+            assert turn in turns
+
+    asyncio.run(work())
+
+
+def test_linearizable_reads_of_one_turn_share_a_confirmation(cluster, monkeypatch):
+    leader = cluster.leader()
+    node = cluster[(leader + 1) % 3]
+    number = Pair(cluster[leader]).step()
+    asks = count_calls(monkeypatch, Queries, "ask")
+
+    async def work():
+        with held_up(node):
+            reads = [asyncio.create_task(Pair(node).rows.aget("first")) for _ in range(20)]
+            await asyncio.sleep(0)
+        reads.pop(0).cancel()  # The others must not lose their confirmation with it.
+        return await asyncio.gather(*reads)
+
+    assert asyncio.run(work()) == [number] * 19
+    assert asks[node._runtime._thread_id] <= 2  # The node's own upkeep may have asked, too.
+
+
+def test_reads_without_a_quorum_all_fail_and_leave_nothing_behind(cluster):
+    leader = cluster.leader()
+    node = cluster[leader]
+    cluster.partition([leader])
+
+    async def work():
+        reads = [Pair(node, deadline=0.1).rows.aget("first") for _ in range(10)]
+        return await asyncio.gather(*reads, return_exceptions=True)
+
+    try:
+        errors = asyncio.run(work())
+        assert {type(error) for error in errors} == {Unavailable}
+        assert len({id(error) for error in errors}) == 10
+        eventually(lambda: node._runtime.call(lambda replica: not replica.queries._waiting))
+    finally:
+        cluster.heal()
+
+
+def test_a_closed_node_is_not_read(cluster):
+    pair = local(cluster[2])
+    assert pair.rows["first"] > 0
+    cluster.stop(2)
+    try:
+        with pytest.raises(Unavailable, match="closed"):
+            pair.rows.get("first")
+    finally:
+        cluster.start(2)

@@ -1,0 +1,68 @@
+"""The short way of commands gives what the conversions and checks that it skips would give."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgpack
+import pytest
+
+from raftcluster.codec import pack
+from raftcluster.consensus.applier import result_size
+from raftcluster.consensus.operations import DEPTH, DONE, ID_BYTES, decode_operation
+from raftcluster.objects import Replicated, Table, command
+from raftcluster.objects.encoding import Scope, encoding_of
+from tests.objects.hosts import handle
+
+SCALARS = [None, True, False, 0, 1, -(2**63), 2**64 - 1, 1.0, -0.5, "", "a", "é", b"", b"a"]
+TYPES = [None, bool, int, float, str, bytes, Any, float | None, int | float, bool | int, Literal[1] | float, list | str]
+
+
+class Forms(Replicated, name="forms"):
+    weights = Table(float)
+
+    @command
+    def weigh(self, item: str, weight: float = 1.5, *, count: int = 1) -> str:
+        self.weights[item] = weight * count
+        return f"{item} {weight!r} {count!r}"
+
+
+@pytest.mark.parametrize("annotation", TYPES, ids=str)
+def test_a_value_that_skips_decoding_would_have_stayed_the_same(annotation):
+    encoding = encoding_of(annotation, Scope())
+    skipped = [each for each in SCALARS if type(each) in encoding.scalars]
+    assert skipped
+    assert [repr(encoding.decode(each)) for each in skipped] == [repr(each) for each in skipped]
+
+
+def test_arguments_of_another_scalar_type_are_still_converted():
+    _, host = handle(Forms)
+    assert host.propose("forms", ["weigh", {"item": "a", "weight": 2, "count": True}]) == "a 2.0 1"
+
+
+def test_each_form_of_a_call_is_checked_and_keeps_its_order_when_it_is_repeated():
+    signature = Forms._definition.methods["weigh"]
+    for _ in range(2):
+        for given in ({"count": 2, "weight": 1.0}, {"weight": 1.0, "count": 2}):
+            assert pack(signature.encode(("a",), given)) == pack({"item": "a", **given})
+        for arguments, named in [((), {}), (("a", 1, 2), {}), (("a",), {"item": "b"}), (("a",), {"other": 1})]:
+            with pytest.raises(TypeError):
+                signature.encode(arguments, named)
+
+
+def test_the_size_of_a_result_is_that_of_its_packed_form():
+    numbers = [sign * 2**bits + step for bits in range(63) for step in (-1, 0, 1) for sign in (1, -1)]
+    for value in [*numbers, *(each for each in SCALARS if type(each) is not bytes)]:
+        assert result_size(value) == len(pack([[DONE, value]]))
+
+
+@pytest.mark.parametrize("level", [b"\x91", b"\x81\xa1k", b"\x81\x01"], ids=["lists", "dicts", "dicts of numbers"])
+@pytest.mark.parametrize("innermost", [pack(1), pack(msgpack.Timestamp(1))], ids=["number", "timestamp"])
+def test_an_operation_may_nest_up_to_the_released_depth(level, innermost):
+    def nested(levels):
+        """Return a packed operation whose lists and dicts nest this deep."""
+        head = pack(["forms", bytes(ID_BYTES), 0, [None]])[:-1]
+        return head + level * (levels - 2) + innermost
+
+    assert decode_operation(nested(DEPTH - 1)) is not None
+    assert decode_operation(nested(DEPTH)) is None
