@@ -22,7 +22,7 @@ from benchmarks.peers.redis import Redis
 from benchmarks.rounds import Case, Layout
 
 BASE: Final = "base-"
-LONG_SECONDS: Final = 25
+LONG_SECONDS: Final = 20
 """The headline cases, and all that are compared with them, are measured for this long in each round."""
 SHORT_SECONDS: Final = 5
 MAJORITY: Final = "2 of 3 disks"
@@ -108,6 +108,7 @@ def _objects() -> list[Case]:
             _short(work, f"`{ours}`", 256, partial(OurObjects, work=work)),
             _short(f"pysyncobj-{work}", f"PySyncObj's `{theirs}`", 256, *tuned, stored=NO_DISK),
             _short(f"{work}-bulk", f"`{ours}` in batches", 4096, partial(OurObjects, work=f"{work}-bulk")),
+            _short(f"pysyncobj-{work}-bulk", f"PySyncObj's `{theirs}`", 4096, *tuned, stored=NO_DISK),
         ]
 
     return [
@@ -181,8 +182,8 @@ RATIOS: Final = (
     Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
     Ratio("counter", "pysyncobj-counter", reach=1, aim=1.5),
     Ratio("dict", "pysyncobj-dict", reach=0.75, aim=1.5),
-    Ratio("counter-bulk", "pysyncobj-counter", reach=4, aim=8),
-    Ratio("dict-bulk", "pysyncobj-dict", reach=4, aim=8),
+    Ratio("counter-bulk", "pysyncobj-counter-bulk", reach=4, aim=8),
+    Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
     Ratio("reads", "base-reads", reach=5),
     Ratio("many", "hashicorp", reach=0.65, aim=1),
     Ratio("submit-1", "base-1", reach=1, aim=1.6),

@@ -26,8 +26,8 @@ def draw(results: Results, file: Path) -> None:
         axes.set_title(cases.HEADINGS[group], loc="left", fontweight="bold", fontsize=11)
         _draw_bars(axes, rows)
     figure.supxlabel(
-        f"Answers per second at commit {results.commit}: median and range of the rounds.\n"
-        "raftcluster is blue. Hatched bars do not wait for the disks of a majority.",
+        f"Answers per second at commit {results.commit}, as median and range of the rounds.\n"
+        "Calls in flight are in brackets. raftcluster is blue. Hatched bars do not wait for the disks of a majority.",
         fontsize=10,
     )
     figure.savefig(file, dpi=100)
@@ -46,7 +46,8 @@ def _draw_bars(axes: Axes, rows: dict[str, Row]) -> None:
             hatch="//" if row.stored in (cases.NO_DISK, cases.ONE_DISK) else "",
         )
         axes.annotate(f"{median:,.0f}", (max(rates), place), xytext=(5, 0), textcoords="offset points", va="center")
-    axes.set_yticks(range(len(rows)), [row.label.replace("`", "").replace("*", "") for row in rows.values()])
+    labels = [f"{row.label} ({row.in_flight:,})".replace("`", "").replace("*", "") for row in rows.values()]
+    axes.set_yticks(range(len(rows)), labels)
     axes.invert_yaxis()
     axes.margins(x=0.12)
     axes.xaxis.set_major_formatter("{x:,.0f}")
