@@ -38,6 +38,9 @@ class FirstSettings(Background):
         with suppress(Rejected):  # Another revision came first, or the node has stopped.
             while not self._closed.is_set():
                 try:
+                    # A founder that restarts needs no quorum to know, and its `close` must not wait for one.
+                    if self._greylist.settings_revision(consistency="local"):
+                        return
                     if not self._greylist.settings_revision(consistency="linearizable"):
                         self._greylist.configure(self._changes, reason=reason, author=self._author, expect_revision=0)
                     return
