@@ -14,6 +14,9 @@ from raftcluster.internal.background import Background
 
 DISK_PROBE_SECONDS: Final = 2.0
 """A sync at this interval shows whether the disk answers."""
+PROBES_PER_WRITE: Final = 5
+"""One of this many probes has something to sync, which writes about 12 kB. The others may not reach a disk that has no
+write cache."""
 
 
 log = logging.getLogger("raftcluster.alarms")
@@ -30,7 +33,8 @@ class DiskSpace(NamedTuple):
 class DiskWatch(Background):
     """Probes the disk at intervals, on a thread of its own. Any thread may read the results.
 
-    A probe reads the free space, gives a file a new modification time, and syncs it. That works on a full disk, too.
+    A probe reads the free space, waits while the file system is frozen, and syncs a file. Some probes first give that
+    file a new modification time. All that works on a full disk, too.
     """
 
     def __init__(self, file: Path) -> None:
@@ -49,12 +53,15 @@ class DiskWatch(Background):
         return 0.0 if began is None else time.monotonic() - began
 
     def _run(self) -> None:
+        probes = 0
         while not self._closed.wait(DISK_PROBE_SECONDS):
+            probes += 1
+            change = os.utime if probes % PROBES_PER_WRITE == 0 else self._wait_while_frozen
             try:
                 self._began = time.monotonic()
                 descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
                 try:
-                    for call in (self._read_space, os.utime, os.fsync):
+                    for call in (self._read_space, change, os.fsync):
                         self._began = time.monotonic()
                         call(descriptor)
                 finally:
@@ -62,6 +69,11 @@ class DiskWatch(Background):
             except OSError as error:  # The stores report a disk that fails.
                 log.debug("the disk was not probed: %s", error)
             self._began = None
+
+    def _wait_while_frozen(self, descriptor: int) -> None:
+        """Ask for a change that cannot succeed. Linux waits for a frozen file system before it refuses that."""
+        with suppress(NotADirectoryError):
+            self._file.rmdir()
 
     def _read_space(self, file: Path | int) -> None:
         found = os.statvfs(file)
