@@ -214,17 +214,10 @@ class DataDirectory:
 
         Missing folders are created. Raises `StorageFull`, `StorageFailed` or `MissingPrivilege`.
         """
-        self._write(name, data, has_failpoints=True)
-
-    def rewrite(self, name: str, data: bytes) -> None:
-        """`write` for a file that changes all the time: it must not take the crashes that tests aim at other files."""
-        self._write(name, data, has_failpoints=False)
-
-    def _write(self, name: str, data: bytes, *, has_failpoints: bool) -> None:
         target = self.path / name
         with refusals(target):
             self._make_folder(target.parent)
-            replace_file(target, data, has_failpoints=has_failpoints)
+            replace_file(target, data, has_failpoints=True)
 
     def remove(self, name: str) -> None:
         """Remove the file `name`, durably. Raises as `write` does."""

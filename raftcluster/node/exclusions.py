@@ -21,6 +21,7 @@ from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.app_option import with_app_option
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
+from raftcluster.storage.sector_file import SectorFile
 
 log = logging.getLogger("raftcluster.node")
 
@@ -60,6 +61,7 @@ class Exclusions:
         self._replica = replica
         self._record = record
         self._has_app = has_app
+        self._file = SectorFile(directory.path / FILE)
         evidence = self._read()
         if replica.me in evidence.excluded:
             self._stop(evidence.excluded[replica.me])
@@ -151,13 +153,27 @@ class Exclusions:
 
     def _write(self, evidence: Mapping[str, Any]) -> bool:
         """Store the evidence, and return True if that has succeeded."""
-        content = {"cluster_id": self._facts["cluster_id"], **evidence}
         try:
-            self._directory.rewrite(FILE, json.dumps(content).encode())
+            self._file.write(evidence_parts(self._facts["cluster_id"], evidence))
         except StorageRefusal as error:
             log.debug("receipts are not saved: %s", error)  # The log's store raises the alarm about this disk.
             return False
         return True
+
+
+def evidence_parts(cluster_id: str, evidence: Mapping[str, Any]) -> list[bytes]:
+    """Return the file's JSON object in parts: the findings, one part for each member's receipt, and the end.
+
+    A crash may leave some parts old and some new. That is valid evidence, because members keep their order, and each
+    receipt stands for itself. A single receipt must not be torn: it would look like one of a member's second life.
+    """
+    findings = {"cluster_id": cluster_id, "excluded": evidence["excluded"], "forked": evidence["forked"]}
+    parts = [json.dumps(findings).removesuffix("}") + ', "receipts": {']
+    for position, (member, receipt) in enumerate(evidence["receipts"].items()):
+        comma = "," if position else ""
+        parts.append(f"{comma}{json.dumps(member)}:{json.dumps(receipt, separators=(',', ':'))}")
+    parts.append("}}")
+    return [part.encode() for part in parts]
 
 
 def _sides(found: Disagreement, names: Mapping[str, str]) -> str:
