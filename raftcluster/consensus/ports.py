@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from random import Random
 
 from raftcluster.consensus.messages import Message
 from raftcluster.internal import limits
-from raftcluster.storage.ports import Entry, Unit
+from raftcluster.storage.ports import Entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +53,13 @@ class Timing:
     check_quorum: float = limits.CHECK_QUORUM_SECONDS
     """A leader steps down when no majority has answered it for this long."""
     checkpoint: float = limits.CHECKPOINT_SECONDS
-    """A checkpoint is due this long after the previous one began."""
+    """A checkpoint is due this long after the previous one began, unless the node is quiet."""
     resend: float = limits.RESEND_SECONDS
     """A follower forwards an operation again when it has had no result for this long."""
     compare: float = limits.COMPARE_SECONDS
     """The table comparer begins a round this often."""
+    quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
+    """A node that has applied little since its last checkpoint puts the next one off until that one is this old."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +111,10 @@ class Observer:
     """Receives the storage's new health (`ok`, `full` or `failed`) and a text with the details."""
     on_checkpoint: Callable[[], None] = lambda: None
     """Is called when reads of the store show a new checkpoint or snapshot."""
-    on_unit: Callable[[Unit], None] = lambda unit: None
-    """Receives the changes of each checkpoint as it begins."""
+    on_written: Callable[[Mapping[str, Iterable[bytes]]], None] = lambda keys: None
+    """Receives the keys that were written lately, by table, whenever a checkpoint begins or is put off.
+
+    The keys can be read only during the call.
+    """
     on_snapshot: Callable[[], None] = lambda: None
     """Is called when a peer's tables have replaced those on this node's disk."""

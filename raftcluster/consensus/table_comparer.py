@@ -34,7 +34,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
-from raftcluster.storage.ports import Entry, Row, Unit, size_of
+from raftcluster.storage.ports import Entry, Row, size_of
 
 DIVERGED: Final = "diverged"
 """A member whose tables differ from those of the majority is excluded for this reason."""
@@ -114,7 +114,7 @@ class TableComparer:
         Followers keep track, too, so that a new leader continues the pass.
         """
         self._written: dict[str, list[bytes]] = {}
-        """Maps a table to some keys of its last checkpoint that are not compared yet. No list is empty."""
+        """Maps a table to some keys that were written lately and are not compared yet. No list is empty."""
         self._copied: dict[str, bool] = {}
         """Holds the copied tables. A value is True if all voters have agreed since a pass through that table began."""
         self._request: tuple[str, Message] | None = None
@@ -134,7 +134,7 @@ class TableComparer:
         observer = replica.observer
         self._former_on_applied = observer.on_applied
         observer.on_applied = self._on_applied
-        observer.on_unit = self._on_unit
+        observer.on_written = self._on_written
         observer.on_snapshot = self._on_snapshot
 
     # Every node uses the following methods.
@@ -143,10 +143,10 @@ class TableComparer:
         self._former_on_applied(entry, machines)
         self._answer(entry[INDEX])
 
-    def _on_unit(self, unit: Unit) -> None:
-        """Remember some of the keys that a checkpoint writes, for the samples."""
-        for table, changes in unit.changes.items():
-            self._written[table] = list(islice(changes, limits.COMPARE_SAMPLE_ROWS))
+    def _on_written(self, written: Mapping[str, Iterable[bytes]]) -> None:
+        """Remember some of the keys that were written lately, for the samples."""
+        for table, keys in written.items():
+            self._written[table] = list(islice(keys, limits.COMPARE_SAMPLE_ROWS))
 
     def _on_snapshot(self) -> None:
         if "copies" not in self._disabled:

@@ -173,6 +173,9 @@ class Replication:
             self._on_entry(index)
             if "cluster" in machines:
                 self.migrator.on_entry()
+                # Members, keys and features are read from the tables on disk: at a start, before the log is applied
+                # again, and by a member that awaits a snapshot with its admission. A migration ends there, too.
+                self.replica.request_checkpoint(index)
         if "cluster" in machines:
             self._follow_observers()
         self.runtime.notify_applied(entry, machines)

@@ -20,6 +20,7 @@ from typing import Any
 
 import raftcluster
 from raftcluster import Node, Verdict
+from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.machine import ReadTables
@@ -181,7 +182,8 @@ class Driver:
         self.node.wait_ready(2.0)
 
     def tables(self) -> Any:
-        """[index, {table: hash}] of the newest checkpoint."""
+        """[index, {table: hash}] of the newest checkpoint. A later one is begun if anything is new."""
+        self.node._runtime.call(Replica.checkpoint_now)
         snapshot = self.node._storage.tables.snapshot()
         return None if snapshot is None else [snapshot.index, digest(snapshot)]
 

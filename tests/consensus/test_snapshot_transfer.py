@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.consensus.replica import Replica
 from tests.support.clusters import Cluster
 from tests.support.digests import digest
 from tests.support.helpers import eventually
@@ -41,6 +42,7 @@ def test_a_node_that_slept_catches_up_from_a_snapshot(tmp_path: Path, caplog: py
             """The same tables at the same index on every disk."""
             found = []
             for node in cluster.nodes.values():
+                node._runtime.call(Replica.checkpoint_now)
                 snapshot = node._storage.tables.snapshot()
                 assert snapshot is not None
                 found.append((snapshot.index, digest(snapshot)))

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.consensus.ports import Timing
 from raftcluster.storage import runs, tables
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 def test_an_idle_node_frees_the_pages_of_its_sweeps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
     monkeypatch.setattr(runs.RunBounds, "is_burst", lambda *_: True)
-    with Cluster(tmp_path, 1) as cluster:
+    with Cluster(tmp_path, 1, timing=Timing(quiet_checkpoint=0.0)) as cluster:
         (node,) = cluster.nodes.values()
         node.config.set("a/b", 1, deadline=SECONDS)
         store = node._storage.tables

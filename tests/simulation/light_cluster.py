@@ -24,7 +24,9 @@ from tests.simulation.profiles import Options
 from tests.simulation.world import World
 from tests.support.memory_storage import MemoryDisk
 
-TIMING = Timing(heartbeat=0.14, election_min=0.45, election_max=0.8, check_quorum=1.0, checkpoint=0.4)
+TIMING = Timing(
+    heartbeat=0.14, election_min=0.45, election_max=0.8, check_quorum=1.0, checkpoint=0.4, quiet_checkpoint=0.0
+)
 
 
 class LightNode:

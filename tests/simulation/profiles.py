@@ -31,6 +31,9 @@ HEALED_SECONDS: Final = 40.0
 """Within this a healed cluster must have a leader and must have answered everything: thrice the slowest disk's delay
 that an election may still wait for, and some rounds of it."""
 
+PROMPT_CHECKPOINTS: Final = Timing(quiet_checkpoint=0.0)
+"""These are the product's time-outs, except that no checkpoint is put off: a short run would otherwise have none."""
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -88,7 +91,7 @@ class Options:
     waits: tuple[int, int, int] = (1, 4, 6)
     """Delay, window and life of the greylist, in seconds."""
     link_bytes: int = 1 << 20
-    timing: Timing = field(default_factory=Timing)
+    timing: Timing = PROMPT_CHECKPOINTS
     bounds: Bounds = field(default_factory=Bounds)
 
 
@@ -130,6 +133,7 @@ def _common(random: Random, *, cut: bool = False) -> Options:
             check_quorum=random.choice((most, 1.5)),
             checkpoint=random.choice((0.1, 0.3, 1.0)) if cut else random.choice((0.3, 1.0, 5.0)),
             resend=random.choice((0.2, 0.5)),
+            quiet_checkpoint=0.0,
         ),
         bounds=bounds,
     )
@@ -303,7 +307,9 @@ def _stops(random: Random) -> Options:
     options = replace(_members(random), dated=True, stops=True, operations_per_second=4.0, seconds=10.0, sweep=2.0)
     options = replace(options, spares=random.choice((1, 1, 1, 2)))
     if random.random() < 1 / 3:
-        return replace(options, faults=STOPS, strikes=False, disks=("fast",), destroyed=False, timing=Timing())
+        return replace(
+            options, faults=STOPS, strikes=False, disks=("fast",), destroyed=False, timing=PROMPT_CHECKPOINTS
+        )
     if random.random() < 0.05:
         return replace(options, faults=(FROZEN_STOP,), seconds=24.0, operations_per_second=1.0)
     faults = (
@@ -339,6 +345,15 @@ def _batches(random: Random) -> Options:
     return replace(options, batches=True, bounds=bounds, link_bytes=1 << 20, seconds=6.0, sweep=2.0, compare=2.0)
 
 
+def _quiet(random: Random) -> Options:
+    """Few operations, whose checkpoints are put off, through crashes, power cuts, partitions and snapshots."""
+    options = _common(random, cut=True)
+    timing = replace(options.timing, quiet_checkpoint=random.choice((2.0, 60.0)))
+    bounds = replace(options.bounds, keep_entries=random.choice((5, 20)), checkpoint_keys=1_000, overlay_keys=4_000)
+    faults = (*PARTITIONS, *CRASHES, "power", "power", "transfer")
+    return replace(options, timing=timing, bounds=bounds, faults=faults, operations_per_second=8.0, seconds=6.0)
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -363,6 +378,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "stops": _stops,
     "objects": _objects,
     "batches": _batches,
+    "quiet": _quiet,
 }
 
 

@@ -37,7 +37,10 @@ OPTIONS: Final = Options(
     compare=600.0,
     keys=1 << 64,
     waits=(60, 600, 3600),
-    timing=Timing(heartbeat=1.0, election_min=6.0, election_max=12.0, check_quorum=12.0, checkpoint=10.0, resend=10.0),
+    timing=Timing(
+        heartbeat=1.0, election_min=6.0, election_max=12.0, check_quorum=12.0, checkpoint=10.0, resend=10.0,
+        quiet_checkpoint=0.0,
+    ),
     bounds=Bounds(
         entry_operations=100, in_flight=2, pending=200, queue=200, checkpoint_keys=200, overlay_keys=800, ring=500,
         keep_entries=64, keep_bytes=100_000,

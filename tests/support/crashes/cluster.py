@@ -31,7 +31,7 @@ REPEATED = 20
 """Checks of a node and a round that are asked again although they were acknowledged."""
 SMALL = {
     "bounds": {"keep_entries": 8},
-    "timing": {"checkpoint": 0.1},
+    "timing": {"checkpoint": 0.1, "quiet_checkpoint": 0.3},
     "limits": {"FIRST_SEGMENT_BYTES": 2_048, "SEGMENT_BYTES": 16_384},
 }
 """Options of a node whose log is cut all the time, so that a short absence needs a snapshot."""
