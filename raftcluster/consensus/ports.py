@@ -83,7 +83,7 @@ class Bounds:
     queue_bytes: int = limits.LEADER_QUEUE_BYTES
     """A leader also drops operations while those that wait have this many bytes."""
     checkpoint_keys: int = limits.CHECKPOINT_KEYS
-    """A checkpoint begins early when this many changed keys are in memory."""
+    """A checkpoint begins early when this many changed keys are in memory, unless few entries have changed them."""
     overlay_keys: int = limits.OVERLAY_KEYS
     """Nothing is applied while this many changed keys are in memory."""
     ring: int = limits.RING_RESULTS

@@ -159,6 +159,14 @@ def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(wri
     assert longest <= SMALL.run_keys + 900 * 5 // 4, "a run that was full took more"
 
 
+def test_a_generation_of_long_runs_is_swept_before_it_has_all_its_runs(written: Written) -> None:
+    """Its index and the table's filter would otherwise grow with the size of the units."""
+    written.burst(400)
+    written.burst(400)
+    eventually(lambda: not written.runs or runs.is_due(written.store._state.generations.get("a.one", ())))
+    written.check()
+
+
 def test_a_few_changes_begin_no_run_but_are_added_to_one(written: Written) -> None:
     written.burst(10)
     assert written.runs == set()
