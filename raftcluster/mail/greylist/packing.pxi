@@ -1,6 +1,10 @@
 # `CheckPacker` of packing.py. The comments name the Python functions whose results it must have.
 
+from cpython.tuple cimport PyTuple_GetItem
+
 cdef enum:
+    MAILS_AHEAD = 4  # The texts of a mail are fetched from memory this many mails before they are read.
+    SHAPE_NUMBERS = 3  # See `shape_of`.
     PART_BYTES = 255  # SMTP allows no longer address or name. Python takes them all the same.
     DIGEST_BYTES = 16
 
@@ -42,6 +46,11 @@ cdef int add_alias(Draft* command, bytes kind, bint is_triplet, Span client, Spa
             add_span(&hashed, parts[at])
     add_span(command, whole(kind))
     blake2b_16(reserve(command, DIGEST_BYTES), hashed.data, hashed.size)
+
+
+cdef inline field(fields, Py_ssize_t at):
+    """Return `fields[at]` of a named tuple. With the stable ABI, that expression would call `__getitem__`."""
+    return <object>PyTuple_GetItem(fields, at)
 
 
 cdef inline Span whole(bytes value) except *:
@@ -194,11 +203,33 @@ cdef Span write_service(uint8_t* service, Span sender) noexcept:
     return Span(service, made + size - local)
 
 
+cdef bytes shape_of(name):
+    """Return the name with 0 for each digit of its first label, or None unless that label has several numbers.
+
+    A provider generates countless names such as `host-1-2-3.example.net`, but they have few shapes. `client_names`
+    treats all digits alike, except in public suffixes. The only ones of those that begin with such a label are in
+    Punycode, so a label with two hyphens in a row has no shape.
+    """
+    cdef Span text = ascii_text(name)
+    cdef uint8_t[PART_BYTES] shape
+    cdef Py_ssize_t at = 0
+    cdef int numbers = 0
+    memcpy(shape, text.data, text.size)
+    while at < text.size and shape[at] != c'.':
+        if is_numeral(shape[at]):
+            numbers += not (at and shape[at - 1] == c'0')
+            shape[at] = c'0'
+        elif at and shape[at] == c'-' and shape[at - 1] == c'-':
+            return None
+        at += 1
+    return new_bytes(shape, text.size) if numbers >= SHAPE_NUMBERS else None
+
+
 @cython.final
 cdef class CheckPacker:
-    cdef object screen, mail_class, has_sender, client_key
+    cdef object screen, mail_class, has_sender, has_name, client_key
     cdef bytes node_id, node, blocks, attempt, known_sender, correspondent, any_network, spf_pool
-    cdef dict networks, names, recipients
+    cdef dict networks, names, shapes, recipients
     cdef uint64_t revision
     cdef int prefix, block_shift, kept, null_flag, hashed_flag, client_flag, aliased_flag, access_line_flag
     cdef bint auto_allow, privacy, has_aliases, pools, senders, by_domain, correspondents
@@ -211,19 +242,32 @@ cdef class CheckPacker:
         self.attempt, self.known_sender, self.correspondent = kinds
         self.node_id, self.node, self.screen, self.blocks = node_id.encode(), node, screen, screen.index.blocks
         self.has_sender = screen.index.has_sender if screen.index.has_senders else None
+        self.has_name = screen.index.has_name if screen.index.has_names else None
         self.networks, self.names, self.recipients = {}, {}, {}
+        self.shapes = {}
         self.revision, self.auto_allow, self.has_aliases = current.revision, current.auto_allow, current.has_aliases
         self.prefix, self.pools, self.correspondents = settings.network4, settings.pools, settings.correspondents
         self.senders, self.by_domain = settings.known_senders != "none", settings.known_senders == "domain"
 
     def pack(self, mails, pools, allow):
         cdef list commands = [], ids = []
+        cdef Py_ssize_t count = len(mails)
         for mail in mails:
+            if len(commands) + MAILS_AHEAD < count:
+                self.expect(mails[len(commands) + MAILS_AHEAD])
             command = self.command_of(<tuple>mail, pools[len(commands)], allow, ids) if type(mail) is self.mail_class else None
             commands.append(command)
             if command is None:
                 ids.append(None)
         return commands, ids
+
+    cdef expect(self, mail):
+        """Have the processor fetch the client, the name and the addresses of a mail."""
+        cdef Py_ssize_t at
+        if type(mail) is self.mail_class:
+            for at in range(4):
+                prefetch(PyTuple_GetItem(mail, at))
+                prefetch(<const uint8_t*>PyTuple_GetItem(mail, at) + 64)
 
     cdef keep(self, dict parts, key, part):
         if len(parts) >= self.kept:
@@ -232,14 +276,27 @@ cdef class CheckPacker:
         return part
 
     cdef tuple name_of(self, name, client):
+        """`Screen.name`, which is remembered by the name's shape, by the name, or by name and client."""
+        cdef bytes shape = shape_of(name)
+        if shape is not None and (part := self.shapes.get(shape)) is not None:
+            return None if self.has_name is not None and self.has_name(name) else part
         if (part := self.names.get(name, self)) is self and (part := self.names.get((name, client), self)) is self:
             part = self.screen.name(name, client)
+            if shape is not None and part is not None and part[2] and not part[0]:  # A pool may have the digits.
+                return self.keep(self.shapes, shape, part)
             self.keep(self.names, name if part is None or part[2] else (name, client), part)
         return part
 
     cdef bytes command_of(self, tuple mail, pool, allow, list ids):
         """`CheckRequest.__init__` and `renew`. Appends the id, unless it returns None."""
-        client, name, given, recipient, instance, authenticated, spf_pass, _, own_pool = mail
+        client = field(mail, 0)
+        name = field(mail, 1)
+        given = field(mail, 2)
+        recipient = field(mail, 3)
+        instance = field(mail, 4)
+        authenticated = field(mail, 5)
+        spf_pass = field(mail, 6)
+        own_pool = field(mail, 8)
         if authenticated or spf_pass or own_pool or type(client) is not str or not (is_part(given) and is_part(recipient)):
             return None
         if not (is_label(name) and is_label(instance) and is_label(pool)):
@@ -261,7 +318,7 @@ cdef class CheckPacker:
             return None
         sender = plain = write_sender(sender_text, whole(given) if type(given) is bytes else ascii_text(given))
         service = write_service(service_text, sender)
-        cdef bint has_spellings = (<tuple>forms)[4]
+        cdef bint has_spellings = field(forms, 4)
         if given and not service.size or self.has_sender is not None and self.has_sender(sender.data[: sender.size]):
             if (senders := self.screen.sender(given)) is None:
                 return None
@@ -270,7 +327,7 @@ cdef class CheckPacker:
             has_spellings = has_spellings or in_ascii != normal or b"xn--" in in_ascii
         cdef Draft command
         cdef uint8_t[DIGEST_BYTES] digest
-        cdef Span mailbox = whole((<tuple>forms)[0])
+        cdef Span mailbox = whole(field(forms, 0))
         command.size = 0
         if instance:
             add_counted(&command, 4, whole(self.node_id), ascii_text(instance), mailbox)
@@ -321,8 +378,8 @@ cdef class CheckPacker:
             service = Span(service.data + at, service.size - at)
         for at in range(count):
             if has_spellings or clients[at].data != network.data:
-                add_alias(command, self.attempt, False, clients[at], sender, whole(forms[1]))
+                add_alias(command, self.attempt, False, clients[at], sender, whole(field(forms, 1)))
             if may_pass and self.senders:
-                add_alias(command, self.known_sender, False, clients[at], service, whole(forms[2]))
+                add_alias(command, self.known_sender, False, clients[at], service, whole(field(forms, 2)))
         if may_pass and self.correspondents:
-            add_alias(command, self.correspondent, True, whole(self.any_network), sender, whole(forms[3]))
+            add_alias(command, self.correspondent, True, whole(self.any_network), sender, whole(field(forms, 3)))

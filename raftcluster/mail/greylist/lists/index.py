@@ -124,7 +124,9 @@ class ListIndex:
         self.blocks = networks.blocks
         """By `address >> BLOCK_SHIFT`: 0, or missing, if no entry is about any of these IPv4 clients."""
         self._client = networks.find
-        self._name = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME).find_name
+        names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
+        self._name = names.find_name
+        self.has_names = not names.is_empty
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
         self.has_senders = not self._senders.is_empty
         self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
