@@ -114,3 +114,22 @@ def test_large_blocks_go_back_whatever_lies_behind_them() -> None:
         return int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
 
     assert kib("lean") < 2 * 1024 < 10 * 1024 < kib("usual")
+
+
+ENTRIES = """
+import resource
+from raftcluster.internal import limits, malloc
+malloc.lean()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(100):
+    copies = [b"x" * limits.ENTRY_BYTES for _ in range(4)]
+    copies.clear()
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+def test_the_copies_of_log_entries_use_the_same_pages_again() -> None:
+    command = [sys.executable, "-c", ENTRIES]
+    faults = int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
+    pages_of_one_round = 4 * limits.ENTRY_BYTES // os.sysconf("SC_PAGE_SIZE")
+    assert faults < 3 * pages_of_one_round
