@@ -25,7 +25,7 @@ first `a`.
 """
 GROUPS = {
     "Replicated objects": """
-        objects.Replicated objects.command objects.read objects.BoundMethod objects.Batch objects.Table
+        objects.Replicated objects.command objects.read objects.BoundMethod objects.CallBatch objects.Table
         objects.BoundTable objects.StoredAs
         objects.Random objects.Watch objects.AsyncWatch objects.Change objects.NoSuchKey objects.FellBehind once
         Migration

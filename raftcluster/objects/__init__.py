@@ -31,7 +31,7 @@ an upgrade.
 """
 
 from raftcluster.internal.cursors import FellBehind
-from raftcluster.objects.batch import Batch
+from raftcluster.objects.batch import CallBatch
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.encoding import StoredAs
 from raftcluster.objects.methods import BoundMethod, command, read
@@ -45,9 +45,9 @@ from raftcluster.objects.watch import AsyncWatch, Change, Watch
 
 __all__ = [
     "AsyncWatch",
-    "Batch",
     "BoundMethod",
     "BoundTable",
+    "CallBatch",
     "Change",
     "Counter",
     "DeadLetter",

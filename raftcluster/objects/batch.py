@@ -1,4 +1,4 @@
-"""`Batch`, with which a program sends many calls of one command together."""
+"""`CallBatch`, with which a program sends many calls of one command together."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OnOutcomes = Callable[[list[Any] | None, RaftclusterError | None], object]
 
 
 class Sender(Protocol):
-    """What does the work of a `Batch`. `batch_sender.BatchSender` implements it, and describes the methods."""
+    """What does the work of a `CallBatch`. `batch_sender.BatchSender` implements it, and describes the methods."""
 
     def __len__(self) -> int: ...
     def outcomes(self) -> list[Any]: ...
@@ -25,7 +25,7 @@ class Sender(Protocol):
     def submit(self, callback: OnOutcomes) -> None: ...
 
 
-class Batch(Generic[P, R]):
+class CallBatch(Generic[P, R]):
     """Many calls of one command, which cost much less together than each by itself.
 
         batch = Limits(node).take.batch()
