@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
 
-PAUSE_SECONDS: Final = 0.002
+PAUSE_SECONDS: Final = 0.005
 """A leader that has had nothing to commit for this long is not busy, and spares no follower its next entries."""
 RACE_ENTRIES: Final = 8
 """A race has this many entries. That gives a follower that was spared the time to catch up, and then to win some."""
@@ -95,6 +95,8 @@ class FollowerPace:
         """Note that all followers have been sent all entries, and the commit index."""
         if now >= self._overdue_at():
             self._streak = 0
+        if now >= self._round_at:
+            self._notice_at = now + limits.NOTICE_SECONDS  # This round stands in for the next notice to all.
         self._round_at = math.inf
         self._withheld.clear()
         self._withheld_count = 0

@@ -111,6 +111,13 @@ def test_a_spared_follower_has_applied_everything_a_moment_later(network: Networ
     assert network.lab.history("n3") == network.lab.history("n1")
 
 
+def test_a_spared_follower_gets_one_append_in_each_interval(network: Network) -> None:
+    network.call(8 * RACE_ENTRIES)
+    network.appends.clear()
+    seconds = sum(network.call(150)) * STEP_SECONDS
+    assert network.appends["n3"] <= seconds / limits.NOTICE_SECONDS + 1
+
+
 @pytest.mark.parametrize("slow", ["n2", "n3"])
 def test_the_quicker_follower_is_served_first(network: Network, slow: str) -> None:
     [usual] = network.call(1)
