@@ -317,7 +317,8 @@ def test_a_task_that_is_cancelled_while_it_is_served_keeps_nothing(
     asyncio.run(cancel_when_sent(lease._host, lease.aacquire))
     assert not lease.held
     assert host.lease.list() == []
-    asyncio.run(cancel_when_sent(host, lambda: jobs.aget(lifetime=3600)))
+    sender = host.objects.runtime if isinstance(host, Node) else host
+    asyncio.run(cancel_when_sent(sender, lambda: jobs.aget(lifetime=3600)))
     assert jobs.take() == Delivery(1, ident, 2)
     assert jobs.acknowledge(ident)
 
