@@ -11,7 +11,7 @@ A line that is a number says that the cluster has acknowledged this check; every
     ["stop"]                      -> "stopped", when all that was asked is acknowledged
     ["repeat", seed, round, node, [number, ...]]  -> "repeated", after the same checks again under the same instances
     ["read", [triplet, ...]]      -> per triplet the number of checks that its record has counted, on this node
-    ["hashes"]                    -> [index, {table: hash}] of the newest checkpoint, or null
+    ["hashes"]                    -> [index, {table: hash}] of the newest checkpoint, or null; a later one is begun
     ["arm", failpoint, count]     -> "armed"
     ["begin_transfer", id]        -> whether leadership is being handed to that node
     ["defer_to", pid or null]     -> null; it starts no election while that process lives
@@ -170,6 +170,7 @@ class Driver:
                 # The first read waits for all that was acknowledged anywhere; then this node's own state is new enough.
                 return [self._count(each, "local" if at else "linearizable") for at, each in enumerate(triplets)]
             case ["hashes"]:
+                node._runtime.call(lambda replica: replica.checkpoint_now())
                 snapshot = node._storage.tables.snapshot()
                 return None if snapshot is None else [snapshot.index, digest(snapshot)]
             case ["arm", failpoint, count]:
