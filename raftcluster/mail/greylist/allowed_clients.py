@@ -9,22 +9,24 @@ from __future__ import annotations
 
 import threading
 import time
+from functools import partial
 from typing import Final
 
 from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
+from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine.clients import client_key, read_allowed
 
 LOOK_SECONDS: Final = 1.0  # between two reads of a table that has changed, after answered checks
 LATE_SECONDS: Final = 3.0  # a check reads the table itself when the last read is older
-READ_SECONDS: Final = 0.2  # the time that a check waits for that
 
 
 class AllowedClients:
     """The keys of the clients. Thread: any."""
 
-    def __init__(self, host: Host, machine: str) -> None:
+    def __init__(self, host: Host, machine: str, brief_reads: BriefReads | None = None) -> None:
+        self._brief_reads = brief_reads or BriefReads()
         self._host, self._machine = host, machine
         self._lock = threading.Lock()
         """Never held while waiting for the tick thread."""
@@ -58,11 +60,7 @@ class AllowedClients:
         while more:
             reached = self._reached
             try:
-                keys, last = self._host.query(
-                    self._machine,
-                    lambda tables, _: read_allowed(tables, reached, limits.SCAN_ROWS),  # noqa: B023
-                    deadline=READ_SECONDS,
-                )
+                keys, last = self._brief_reads.run(partial(self._read_page, reached))
             except (Unavailable, OutcomeUnknown, StorageRefusal):
                 self._stale = True
                 return
@@ -71,6 +69,12 @@ class AllowedClients:
                     self._keys.update(keys)
                     self._reached = last
             more = len(keys) == limits.SCAN_ROWS
+
+    def _read_page(self, after: int, deadline: float) -> tuple[list[bytes], int]:
+        """Return the next keys after this sequence, and the sequence of the last one."""
+        return self._host.query(
+            self._machine, lambda tables, _: read_allowed(tables, after, limits.SCAN_ROWS), deadline=deadline
+        )
 
     def allow(self, network: bytes) -> bool:
         return bool(self._keys) and client_key(network) in self._keys

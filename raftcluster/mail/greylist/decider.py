@@ -31,6 +31,7 @@ from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import BatchCompletion, Consistency, Errors, Host, Outage, submit_many
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.allowed_clients import AllowedClients
+from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.inherited_records import INHERITED, InheritedRecords
 from raftcluster.mail.greylist.local_decisions import LocalDecisions
 from raftcluster.mail.greylist.machine import aliases, check
@@ -54,7 +55,6 @@ VERDICTS_KEPT: Final = (
     4_096  # of each kind; equal ones are shared, because making one costs as much as packing its check
 )
 FRESH_SECONDS: Final = 1.0  # the greatest age of settings that exempt mail from the check
-READ_SECONDS: Final = 0.2  # A check waits this long for newer settings, because other checks may wait behind it.
 OUTAGE_SHARE: Final = 1 / 3  # of its deadline that an outage must have lasted before a check does not wait
 LOCAL_SHARE: Final = 0.2  # of its deadline that is kept at most for a decision by this node
 LEAST_SECONDS: Final = 0.001  # passed on when the deadline is over, so that the node reports that
@@ -85,7 +85,9 @@ class Decider:
         gate: FeatureGate,
         outage: Callable[[], Outage | None],
         call_soon: Callable[[Callable[[], None]], None],
+        brief_reads: BriefReads,
     ) -> None:
+        self._brief_reads = brief_reads
         self._gate, self._outage = gate, outage
         self._given_up: Outage | None = None
         """The outage during which a check has last waited in vain."""
@@ -157,7 +159,7 @@ class Decider:
         """
         if self.known is None:
             return self.refresh_settings()
-        return self.refresh_settings(READ_SECONDS) if self.is_stale else self.known
+        return self.refresh_settings(is_brief=True) if self.is_stale else self.known
 
     @property
     def is_stale(self) -> bool:
@@ -173,11 +175,11 @@ class Decider:
             deadline=deadline,
         )
 
-    def refresh_settings(self, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
+    def refresh_settings(self, *, is_brief: bool = False) -> SettingsRevision:
         """Read the settings in this node's tables; if the node cannot read, the last known ones, or the defaults."""
         self._read_at = time.monotonic()
         try:
-            return self.read("local", deadline)
+            return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
         except CANNOT_DECIDE:
             return self.known or SettingsRevision(0, {})
 

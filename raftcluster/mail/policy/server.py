@@ -13,8 +13,8 @@ verdict and counts once.
    dropped.
 3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
    clients and operators make them, and must not delay heartbeats. One loop for both was measured, and was no faster.
-4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients, for at most
-   0.2 s each. After a read that has timed out, it goes on with what it knows.
+4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If that
+   thread hangs, this costs 0.2 s once: see `greylist.brief_reads`.
 """
 
 from __future__ import annotations

@@ -94,6 +94,31 @@ def test_every_request_is_answered_in_time(
         eventually(lambda: clients[0].ask(instance="2").startswith("DEFER_IF_PERMIT 4.2.0"))
 
 
+def test_only_one_read_waits_for_a_hanging_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(1, replay=False) as cluster:
+        node = cluster[0]
+        greylist = node.greylist
+        greylist.preload()
+        waits = []
+        query = node._runtime.query
+
+        def note_and_query(machine, read, **options):
+            if threading.current_thread() is threading.main_thread():
+                waits.append(machine)
+            return query(machine, read, **options)
+
+        with hanging_tick_thread(node):
+            monkeypatch.setattr(node._runtime, "query", note_and_query)
+            for _ in range(2):
+                greylist.lists.refresh()
+                greylist._allowed_clients.refresh()
+                greylist._decider.refresh_settings(is_brief=True)
+            assert len(waits) == 1
+        greylist.lists.add("allow", "client", "192.0.2.0/24")
+        mail = {"client": "192.0.2.8", "sender": "c@example.net", "recipient": "d@example.org"}
+        eventually(lambda: greylist.check(**mail).action == "pass")
+
+
 def test_a_request_that_takes_long_to_examine_does_not_hold_up_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     hangs = threading.Event()
     goes_on = threading.Event()
