@@ -17,9 +17,9 @@ from tests.simulation.simulation import Simulation, simulate
 from tests.support import checkout
 
 RENEWALS = {
-    "expired": (12, 150.0, "is expired"),
-    "postdated": (0, 10.0, "is postdated"),
-    "clock_ahead": (4, 90.0, "mints by a clock that is ahead"),
+    "expired": (3, 150.0, "is expired"),
+    "postdated": (2, 10.0, "is postdated"),
+    "clock_ahead": (8, 90.0, "mints by a clock that is ahead"),
 }
 """For each check: a seed of the profile `renewal`, the seconds that its run needs to heal, and the violation that shows
 without the check.
