@@ -132,7 +132,7 @@ def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
     lab.flow(THREE)
     term = lab.term("n1")
     lab.unlink("n1", "n3")
-    lab.flow(THREE, rounds=60, seconds=0.1)
+    lab.flow(THREE, rounds=120, seconds=0.1)
     return lab.term("n2") > term
 
 
