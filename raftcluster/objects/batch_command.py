@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from itertools import groupby, repeat
+from operator import itemgetter
 from typing import Any, Final
 
 from raftcluster.codec import Value, pack
@@ -79,9 +80,8 @@ def batch_command(method: str, calls: Sequence[Arguments]) -> Value:
 def _to_groups(calls: Sequence[Arguments]) -> list[Value]:
     groups = []
     for names, neighbours in groupby(calls, tuple):
-        rows = list(map(dict.values, neighbours))
-        columns = map(list, zip(*rows, strict=True))
-        groups.append([len(rows), dict(zip(names, columns, strict=True))])
+        rows = list(neighbours)
+        groups.append([len(rows), {name: list(map(itemgetter(name), rows)) for name in names}])
     return groups
 
 
@@ -161,7 +161,7 @@ class BatchExecution:
         """Run the calls of one group. If it raises or returns early, the call at which it has ended is undone."""
         function, encodings = self._method.taking(list(columns))
         decoded = list(map(_decoded, encodings, columns.values()))
-        encode: Callable[[Any], Value] = self._method.result.encode
+        encode: Callable[[Any], Value] = self._method.encode_result
         kind = self._kind
         attributes = self._attributes
         count_writes = self._tables.count_writes

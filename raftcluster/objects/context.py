@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
-from typing import Any, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
-from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.codec import Value, pack
+from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.aio import AsyncIteration, Iteration
 from raftcluster.internal.confinement import HOST_FAULTS, note_fault
-from raftcluster.internal.host import Completion
 from raftcluster.objects.batch import Sender
 from raftcluster.objects.rows import ObjectRows, Page
 
@@ -22,6 +21,11 @@ _SHALLOW_CALLS: Final = 8
 """Up to this depth, a method calls another without a look at the stack, which would cost some microseconds."""
 _SPARE_FRAMES: Final = 40
 """A deeper call needs room for this many frames on the stack. That is enough for its tables, and to undo its writes."""
+
+OnOutcome = Callable[[Any, RaftclusterError | None], object]
+"""A callback that gets `(result, None)` or `(None, error)`."""
+Submit = Callable[[OnOutcome, tuple[Any, ...], Mapping[str, Any]], None]
+"""A function that takes a callback for the outcome of a call, and the call's positional and named arguments."""
 
 
 class Function(Protocol):
@@ -34,6 +38,9 @@ class Function(Protocol):
 
 class Context(Protocol):
     """What the methods and tables of an object need from their context. Keys and rows are encoded as in `rows`."""
+
+    is_handle: ClassVar[bool]
+    """This is false inside a command or read."""
 
     @property
     def time(self) -> int:
@@ -58,15 +65,13 @@ class Context(Protocol):
         """Make one of the library's own reads from asyncio. The module `definition` lists them."""
 
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
-        """Call a command or read of the object `owner`, and return its result."""
+        """Call a command or read of the object `owner`, and return its result. A handle needs no `owner`."""
 
     async def arun(self, method: Function, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
         """Call a command or read from asyncio, and return its result."""
 
-    def submit(
-        self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
-    ) -> None:
-        """Send a command without waiting. `callback` gets its result or its error."""
+    def submitter(self, method: Function) -> Submit:
+        """Return the function that sends a call of this command without waiting."""
 
     def batch(self, method: Function) -> Sender:
         """Return what collects and sends many calls of a command."""
@@ -84,10 +89,14 @@ class Context(Protocol):
 class Frame(ObjectRows):
     """The `Context` of `self` in a command. It refuses everything that would wait. Only the tick thread uses it."""
 
-    __slots__ = ("_calls", "_overflow")
+    __slots__ = ("_calls", "_overflow", "pack_scalar")
 
-    def __init__(self, tables: Any, time: int) -> None:
+    is_handle: ClassVar[bool] = False
+
+    def __init__(self, tables: Any, time: int, packer: Callable[[Value], bytes] = pack) -> None:
         super().__init__(tables, time)
+        self.pack_scalar = packer
+        """This packs the scalars that commands store."""
         self._calls: list[Function] = []
         """These methods have been called by another one and have not returned, the outermost first."""
         self._overflow: RecursionError | None = None
@@ -146,9 +155,7 @@ class Frame(ObjectRows):
     async def arun(self, method: Function, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
         raise _cannot_wait(method.name)
 
-    def submit(
-        self, method: Function, callback: Completion, arguments: tuple[Any, ...], named: Mapping[str, Any]
-    ) -> None:
+    def submitter(self, method: Function) -> Submit:
         raise _cannot_wait(method.name)
 
     def batch(self, method: Function) -> Sender:

@@ -12,7 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.machine import Tables
 from raftcluster.objects.context import Context
-from raftcluster.objects.definition import Definition
+from raftcluster.objects.definition import Apply, Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.rows import TABLES, inspect_row
@@ -116,7 +116,11 @@ class Replicated:
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         """Apply one command of the log. The node calls this; see `StateMachine.apply`."""
-        return self._definition.apply(command, tables, time)
+        return self._for_operation(tables, time)(command, tables, time)
+
+    def _for_operation(self, tables: Tables, time: int) -> Apply:
+        """Return an `apply` for the commands of one operation, which does their common work only once."""
+        return self._definition.for_operation(tables, time)
 
     def tick(self, tables: Tables, time: int) -> None:
         """Do nothing. Expired rows are removed by commands of the leader, which works in an idle cluster, too."""

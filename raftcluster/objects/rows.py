@@ -51,6 +51,9 @@ TABLES: Final = (ROWS, EXPIRY, CHANGES, FACTS)
 
 HEAD: Final = Struct(">QIQ")
 """A row begins with its expiry (0 for never), the version of the class that has written it, and its due time."""
+VALUE_IN_ROW: Final = slice(HEAD.size, None)
+AFTER_LASTING_ROWS: Final = NUMBER.pack(1)
+"""Exactly the rows that never expire sort before these bytes. Comparing costs less than unpacking the head."""
 KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
 """The most bytes of a prefix and a key together. The rest is needed for the due time in the table `expiry`."""
 
@@ -86,24 +89,28 @@ def table_prefix(name: str) -> bytes:
 
 
 class ObjectRows:
-    """The rows of one object at one cluster time, during a command or read. Only one thread uses it."""
+    """The rows of one object at one cluster time, during an operation or a read. Only one thread uses it."""
 
-    __slots__ = ("tables", "time")
+    __slots__ = ("_unwatched", "tables", "time")
 
     def __init__(self, tables: Any, time: int) -> None:
         self.tables: Tables = tables
         """The stored tables. In a read they are only `ReadTables`, and the methods that write must not be called."""
         self.time = time
+        self._unwatched: set[bytes] = set()
+        """The tables with these prefixes are known not to be watched, so replacing a row leaves their counts alone."""
 
     # ---- reading
 
     def get(self, key: bytes) -> bytes | None:
         """Return the row of `key`, or None if there is none or it has expired."""
         row = self.tables.get(ROWS, key)
-        if row is None:
-            return None
-        expiry, _, _ = HEAD.unpack_from(row)
-        return None if 0 < expiry <= self.time else row
+        return None if row is None or (row >= AFTER_LASTING_ROWS and self.has_expired(row)) else row
+
+    def has_expired(self, row: bytes) -> bool:
+        """Return whether this stored row is hidden by now."""
+        expiry: int = HEAD.unpack_from(row)[0]
+        return 0 < expiry <= self.time
 
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Return one page of the rows with start <= key < stop.
@@ -175,6 +182,9 @@ class ObjectRows:
         """
         tables = self.tables
         old_row = tables.get(ROWS, key)
+        if old_row and row and old_row < AFTER_LASTING_ROWS and row < AFTER_LASTING_ROWS and prefix in self._unwatched:
+            tables.put(ROWS, key, row)  # Neither row has a due time, so nothing else changes.
+            return
         old_due = old_row[_DUE_TIME_IN_ROW] if old_row else _NEVER
         new_due = row[_DUE_TIME_IN_ROW] if row else _NEVER
         if row is not None:
@@ -188,12 +198,16 @@ class ObjectRows:
             return
         if old_due != new_due:
             self._move_due_time(key, old_due, new_due)
-        # Every write comes here, so the counts are unpacked without making a `_Counts`.
+        if old_row and row and prefix in self._unwatched:
+            return
+        # Many writes come here, so the counts are unpacked without making a `_Counts`.
         rows, first_change, last_change, change_bytes = _COUNTS.unpack(tables.get(FACTS, prefix) or _NO_COUNTS)
         if first_change:  # The table is watched.
             last_change += 1
             change = pack([key[len(prefix) :], row])
             first_change, change_bytes = self._keep_change(prefix, change, first_change, last_change, change_bytes)
+        else:
+            self._unwatched.add(prefix)
         if first_change or old_row is None or row is None:
             rows += (old_row is None) - (row is None)
             tables.put(FACTS, prefix, _COUNTS.pack(rows, first_change, last_change, change_bytes))
@@ -221,6 +235,7 @@ class ObjectRows:
 
     def watch(self, prefix: bytes) -> int:
         """Keep the table's changes from now on, and return the number of its last change."""
+        self._unwatched.discard(prefix)
         counts = self._counts(prefix)
         self.tables.put(FACTS, prefix, _COUNTS.pack(*counts._replace(first_change=counts.first_change or 1)))
         return counts.last_change

@@ -6,7 +6,7 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Rejected
@@ -14,12 +14,10 @@ from raftcluster.internal import limits
 from raftcluster.objects.encoding import Encoding, Mismatch, Scope, encoding_of
 from raftcluster.objects.key_type import keys_of
 from raftcluster.objects.keys import END, encode_key
-from raftcluster.objects.rows import HEAD, KEY_BYTES, table_prefix
+from raftcluster.objects.rows import HEAD, KEY_BYTES, VALUE_IN_ROW, table_prefix
 
 Upgrades = Mapping[int, Callable[[Any], Any]]
 """Maps a version of the class to the function that converts its values to the next type."""
-
-_VALUE_IN_ROW: Final = slice(HEAD.size, None)
 
 
 class _Upgrade(NamedTuple):
@@ -69,12 +67,17 @@ class TableType:
         """The types in which rows are decoded."""
         self._scalars = frozenset[type]() if upgrades else self._value.scalars
         """A stored value of one of these types needs no conversion."""
-        self._text_key_prefix = self.prefix + encode_key("")
-        self._longest_text_key = KEY_BYTES - len(self._text_key_prefix) if self.key.text in ("Any", "str") else -1
+        self.scalar = next((each for each in self._scalars if self._value is encoding_of(each, scope)), None)
+        """If all values have one scalar type, and no upgrade converts them, this is that type. Otherwise it is None."""
+        self.lasting_head = HEAD.pack(0, version, 0)
+        """A row that never expires begins with these bytes."""
+        self.text_key_prefix = self.prefix + encode_key("")
+        """The stored form of an ASCII key is these bytes and the key."""
+        self.longest_text_key = KEY_BYTES - len(self.text_key_prefix) if self.key.text in ("Any", "str") else -1
         """An ASCII key of up to this length needs no further check. It is -1 if every key needs one."""
-        self._max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
+        self.max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         history = "".join(f", after version {each.last_version} from {each.old.text}" for each in self._upgrades)
-        self.text = f"Table[{self.key.text}, {self._value.text}] of {self._max_bytes} bytes{history}"
+        self.text = f"Table[{self.key.text}, {self._value.text}] of {self.max_bytes} bytes{history}"
         """The table's types as the catalog stores and compares them."""
 
     @property
@@ -88,8 +91,8 @@ class TableType:
 
     def to_key(self, key: object) -> bytes:
         """Return the stored key, which begins with the table's prefix."""
-        if type(key) is str and len(key) <= self._longest_text_key and key.isascii():
-            return self._text_key_prefix + key.encode()
+        if type(key) is str and len(key) <= self.longest_text_key and key.isascii():
+            return self.text_key_prefix + key.encode()
         try:
             encoded = self.prefix + self._keys.encode(key)
         except Mismatch as error:
@@ -125,14 +128,14 @@ class TableType:
             packed = pack(self._value.encode(value))
         except Mismatch as error:
             raise self._rejected(f"a value of {self.name}: {error}", "pass a value of the table's type") from None
-        if len(packed) > self._max_bytes:
-            text = f"a value of {self.name} is longer than {self._max_bytes} bytes"
+        if len(packed) > self.max_bytes:
+            text = f"a value of {self.name} is longer than {self.max_bytes} bytes"
             raise self._rejected(text, "divide it among several rows")
         return HEAD.pack(expiry, self._version, expiry) + packed
 
     def from_row(self, row: bytes) -> Any:
         """Return the value of a stored row, converted by all upgrades since the version that has written it."""
-        plain = unpack(row[_VALUE_IN_ROW])
+        plain = unpack(row[VALUE_IN_ROW])
         if type(plain) in self._scalars:
             return plain
         try:

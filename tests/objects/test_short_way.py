@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
+from functools import cache
 from typing import Any, Literal
 
 import msgpack
@@ -10,7 +13,8 @@ import pytest
 from raftcluster.codec import pack
 from raftcluster.consensus.applier import result_size
 from raftcluster.consensus.operations import DEPTH, DONE, ID_BYTES, decode_operation
-from raftcluster.objects import Replicated, Table, command
+from raftcluster.errors import Rejected
+from raftcluster.objects import Counter, Replicated, Table, command, table
 from raftcluster.objects.encoding import Scope, encoding_of
 from tests.objects.hosts import handle
 
@@ -66,3 +70,84 @@ def test_an_operation_may_nest_up_to_the_released_depth(level, innermost):
 
     assert decode_operation(nested(DEPTH - 1)) is not None
     assert decode_operation(nested(DEPTH)) is None
+
+
+class Cells(Replicated, name="cells"):
+    numbers = Table(int)
+    texts = Table(str, max_bytes=8)
+    weights = Table(float)
+
+    @command
+    def put(self, name: str, key: int, value: int, ttl: float | None = None) -> str:
+        cells = getattr(self, name)
+        before = cells.get(KEYS[key])
+        cells.set(KEYS[key], VALUES[value], ttl=ttl)
+        return repr([before, cells.get(KEYS[key]), len(cells)])
+
+    @command
+    def count(self) -> int:
+        self.numbers["calls"] = self._cached_calls() + 1
+        return self.numbers["calls"]
+
+    @cache  # noqa: B019 - A program may do this, and all releases must then give the same results.
+    def _cached_calls(self) -> int:
+        return self.numbers.get("calls", 0)
+
+
+KEYS = ["", "a", "é", "a" * 493, "a" * 494, "a" * 495, "a" * 496, 1, b"a"]
+VALUES = [*SCALARS, 2**64, "\ud800", "a" * 7, "a" * 8]
+
+
+def outcome_of(apply, call, tables, time):
+    tables.begin()
+    try:
+        return apply(call, tables, time)
+    except Rejected as error:
+        tables.rollback()
+        return error.message, error.remedy
+
+
+def test_an_operation_has_the_results_and_rows_of_single_commands_that_take_the_general_way(monkeypatch):
+    names = ["numbers", "texts", "weights"]
+    puts = [
+        ["put", {"name": name, "key": key, "value": value, "ttl": ttl}]
+        for name in names
+        for key in range(len(KEYS))
+        for value in range(len(VALUES))
+        for ttl in (None, None, 5.0, 9.0, -1.0, None)
+    ]
+    calls = [*puts, *([".watch", name] for name in names), *puts[::5]]
+    _, short = handle(Cells)
+    _, general = handle(Cells)
+    machine = Cells()
+    apply = machine._for_operation(short.tables["cells"], short.now)
+    outcomes = [outcome_of(apply, each, short.tables["cells"], short.now) for each in calls]
+    monkeypatch.setattr(table, "Frame", None)
+    assert outcomes == [outcome_of(machine.apply, each, general.tables["cells"], general.now) for each in calls]
+    assert short.tables["cells"].rows == general.tables["cells"].rows
+    assert short.tables["cells"].rows["changes"]
+
+
+def test_the_commands_of_an_operation_share_no_self():
+    _, host = handle(Cells)
+    tables = host.tables["cells"]
+    apply = Cells()._for_operation(tables, host.now)
+    assert [apply(["count", {}], tables, host.now) for _ in range(3)] == [1, 2, 3]
+
+
+def test_a_handle_keeps_its_methods_and_is_freed_without_the_garbage_collector():
+    class Visits(Counter, name="visits"):
+        pass
+
+    visits, _ = handle(Visits)
+    results = []
+    visits.add.submit(lambda result, error: results.append(result), 2)
+    assert results == [2]
+    assert visits.add is visits.add
+    reference = weakref.ref(visits)
+    gc.disable()
+    try:
+        del visits
+        assert reference() is None
+    finally:
+        gc.enable()
