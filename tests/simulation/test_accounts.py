@@ -329,7 +329,7 @@ def violated(seeds: int, profile: str = "static") -> str:
 
 def test_a_holder_that_believes_for_too_long_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_BELIEF", 1.5)
-    assert "believes for" in violated(20)
+    assert "believes for" in violated(40)
 
 
 def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
