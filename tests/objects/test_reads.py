@@ -161,8 +161,8 @@ def test_a_read_of_bounded_age_refuses_an_older_state(cluster):
     cluster.partition([follower])
     try:
         eventually(lambda: node._runtime.call(lambda replica: replica.queries.staleness()) > 0.05)
-        eventually(lambda: node.objects.try_get("pair", b"rows\0sfirst", None))
-        assert node.objects.try_get("pair", b"rows\0sfirst", 0.05) is None
+        eventually(lambda: node.objects._try_get("pair", b"rows\0sfirst", None))
+        assert node.objects._try_get("pair", b"rows\0sfirst", 0.05) is None
         with pytest.raises(Unavailable, match="older than"):
             Pair(node, consistency=0.05, deadline=0.05).rows.get("first")
     finally:
