@@ -12,7 +12,7 @@ verdict and counts once.
 2. All checks have the same time, so the oldest batch is the next to be overdue. A verdict after its deadline is
    dropped.
 3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
-   clients and operators make them, and must not delay heartbeats. One loop for both was measured, and was no faster.
+   clients and operators make them, and must not delay heartbeats.
 4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If that
    thread hangs, this costs 0.2 s once: see `greylist.brief_reads`.
 """
