@@ -52,7 +52,7 @@ class Reconnector:
         self._turns = turns or DialTurns()
         self._delay = delay
         self._peers_lead_until = time.monotonic() + delay
-        """Until this time only the peer dials."""
+        """Until this time this node does not dial, so that the peer can do so first."""
         self._accepted: PeerConnection | None = None
         """The link, if the peer has opened it."""
         self._label = label or (lambda: node_id)

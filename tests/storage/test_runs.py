@@ -160,7 +160,7 @@ def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(wri
 
 
 def test_a_generation_of_long_runs_is_swept_before_it_has_all_its_runs(written: Written) -> None:
-    """Its index and the table's filter would otherwise grow with the size of the units."""
+    """Otherwise the generation's index and the table's filter would grow with the size of the checkpoints."""
     written.burst(400)
     written.burst(400)
     eventually(lambda: not written.runs or runs.is_due(written.store._state.generations.get("a.one", ())))
