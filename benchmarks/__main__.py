@@ -1,4 +1,4 @@
-"""Measures raftcluster and its rivals in interleaved rounds. docs/performance.md has the method."""
+"""Measures raftcluster and its rivals in interleaved rounds. docs/background/performance.md has the method."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
     add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
     add("--from", dest="source", type=Path, metavar="FILE", help="measure nothing, and report these samples")
-    add("--write", action="store_true", help="publish the run in docs/performance.md and benchmarks/")
+    add("--write", action="store_true", help="publish the run in docs/background/performance.md and benchmarks/")
     add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
     add = parser.add_argument_group("measurements of one part, instead").add_argument
     add("--table", type=int, nargs="?", const=MILLION, metavar="TRIPLETS", help="cost of clean-up and statistics")

@@ -44,7 +44,7 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
 
     SOURCE is by default this host's database. For postgrey it is a database directory or the output of db_dump; for
     sqlgrey an SQLite file or an SQL dump; for rspamd dump.rdb or redis://HOST:PORT/DB; for csv a file with the columns
-    client, sender, recipient. Manual: docs/moving-in.md.
+    client, sender, recipient. Manual: docs/mail/moving-in.md.
     """
     client = control()
     status = client.status()

@@ -30,7 +30,7 @@ def report(
     """Show what greylisting has stopped and delayed.
 
     The mail that never came back, the longest waits and their causes, and totals per day and host, from the mail logs
-    of all members. If one does not answer, the report says so and the exit code is 5. Manual: docs/report.md.
+    of all members. If one does not answer, the report says so and the exit code is 5. Manual: docs/mail/report.md.
     """
     if html == "-" and output.is_json():
         raise click.UsageError("--json and --html cannot both be printed: give --html a FILE")

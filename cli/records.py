@@ -51,7 +51,7 @@ def audit(limit: int) -> None:
     "--format",
     "form",
     type=click.Choice(["postgrey", "postgreyreport"], case_sensitive=False),
-    help="Print lines as postgrey logs them, or input for postgreyreport: docs/report.md.",
+    help="Print lines as postgrey logs them, or input for postgreyreport: docs/mail/report.md.",
 )
 @click.option("--client", type=to_client, metavar="TEXT", help="Only this address, network or host name.")
 @click.option("--sender", type=to_mailbox, metavar="TEXT", help="Only this address, domain, `user@` or /expression/.")
@@ -64,7 +64,7 @@ def logs(
 
     It holds the verdict about each recipient of each message. Each node keeps its own log; it is not replicated.
     With --all-nodes, members that do not answer are named on standard error and the exit code is 5. Columns:
-    docs/logs-and-events.md.
+    docs/mail/mail-log.md.
     """
     if form and output.is_json():
         raise click.UsageError("give either --format or --json")

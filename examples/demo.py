@@ -135,7 +135,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def create_cluster(nodes: list[Node]) -> None:
-    """Create the cluster on the first node and let the others join, as in docs/quickstart.md."""
+    """Create the cluster on the first node and let the others join, as in docs/mail/quickstart.md."""
     first = nodes[0]
     for node in nodes:
         options = ("--node", node.name, "--listen", f"127.0.0.1:{node.port}")
@@ -312,7 +312,7 @@ def main() -> int:
         explain(nodes, folder)
     elif success:
         shutil.rmtree(folder)
-        click.echo("\nTry it with Postfix: ./run demo --keep. On your servers: docs/quickstart.md")
+        click.echo("\nTry it with Postfix: ./run demo --keep. On your servers: docs/mail/quickstart.md")
     return 0 if success else 1
 
 

@@ -3,7 +3,7 @@
 python examples/milter.py SOCKET HOST:PORT
 
 SOCKET is the node's worker socket (`serve --workers`), HOST:PORT is where Postfix finds the milter
-(`smtpd_milters = inet:HOST:PORT`). Postfix routes marked mail into the quarantine: docs/quarantine.md. The milter
+(`smtpd_milters = inet:HOST:PORT`). Postfix routes marked mail into the quarantine: docs/mail/quarantine.md. The milter
 protocol is spoken by kilter.protocol.
 """
 

@@ -3,7 +3,7 @@
     raftcluster.Service(directory, extensions=[Watchdog], workers=socket)       # in each host's main process
     raftcluster.Worker(socket).call("watchdog.done", job="backup", within=3600)  # at the end of the job
 
-docs/extensions.md explains it.
+docs/python/extensions.md explains it.
 """
 
 from dataclasses import dataclass

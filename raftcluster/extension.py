@@ -12,7 +12,7 @@
 
     with Node.open(path, extensions=[Quota]) as node: ...
 
-An extension overrides the hooks of `Extension` that it needs. docs/extensions.md is the guide.
+An extension overrides the hooks of `Extension` that it needs. docs/python/extensions.md is the guide.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@
                    see `raftcluster.consensus.rollback_detector`
     before.json    what existed before, for the destruction of the cluster
     events.log     see docs/reference/events.md
-    web/           the web server's certificate and secret; see docs/monitoring.md
+    web/           the web server's certificate and secret; see docs/cluster/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
     control.sock   and read.sock, change.sock for groups, for which the directory has mode 0711

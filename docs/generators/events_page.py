@@ -15,7 +15,7 @@ HEADER = """# Events
 
 Generated from the code by `python -m docs.generators.events_page --write`. \
 Where events are recorded and how to search them:
-[logs-and-events.md](../logs-and-events.md#events). The journal has the id as `MESSAGE_ID`, without dashes.
+[logs-and-events.md](../mail/mail-log.md#events). The journal has the id as `MESSAGE_ID`, without dashes.
 
 | event | severity | fields | meaning | id |
 |---|---|---|---|---|

@@ -27,7 +27,7 @@ the text is not.
 """
 FOOTER = """
 `./run` of a checkout exits with 3 when root has to install packages first. `raftcluster health` has the
-[exit codes of monitoring plugins](../alarms.md#health-check).
+[exit codes of monitoring plugins](../cluster/alarms.md#health-check).
 """
 
 

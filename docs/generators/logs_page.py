@@ -1,4 +1,4 @@
-"""The generator of docs/logs-and-events.md, which it makes from the code of the mail log.
+"""The generator of docs/mail/mail-log.md, which it makes from the code of the mail log.
 
 Run `python -m docs.generators.logs_page --write` after a change to that code.
 """
@@ -22,11 +22,11 @@ from raftcluster.mail.maillog.entry import (
 from raftcluster.mail.maillog.settings import MailLogSettings
 from tests.support.checkout import ROOT
 
-PAGE = ROOT / "docs" / "logs-and-events.md"
+PAGE = ROOT / "docs" / "mail" / "mail-log.md"
 HEADER = """# Logs and events
 
 `raftcluster logs` prints a host's decisions on mail, `events` what has happened to it and its cluster, \
-and [`audit`](operate.md#changes-who-when-why) who
+and [`audit`](../cluster/audit.md#changes-who-when-why) who
 changed what. The first two also work while the node is stopped. With `--json` they print one object per line. \
 The mail log is neither
 replicated nor backed up, and is deleted with the data directory.
@@ -100,7 +100,7 @@ Values longer than 1,000 bytes are cut, and at 250 bytes if the message would be
 EVENTS = """
 ## Events
 
-Each host records the [events](reference/events.md) that it sees, in `events.log` and in the journal, \
+Each host records the [events](../reference/events.md) that it sees, in `events.log` and in the journal, \
 or in syslog (facility `daemon`) where
 there is no journal. In the journal, search by id, here for `leader-lost`:
 
@@ -125,7 +125,7 @@ MEANINGS = {
 
 
 def page() -> str:
-    """The text of docs/logs-and-events.md."""
+    """The text of docs/mail/mail-log.md."""
     fields = meanings(MailLogEntry)
     names = ("sequence", *(each for each in fields if each != "sequence"))
     columns = [f"| `{name}` | {fields[name]} |" for name in names]

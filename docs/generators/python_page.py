@@ -15,8 +15,8 @@ from tests.support.checkout import ROOT
 PAGE = ROOT / "docs" / "reference" / "python.md"
 HEADER = """# Python reference
 
-Generated from the docstrings by `python -m docs.generators.python_page --write`. Guides: [objects](../objects.md),
-[embed](../embed.md), [state machines](../state-machines.md), [extensions](../extensions.md).
+Generated from the docstrings by `python -m docs.generators.python_page --write`. Guides: [objects](../python/tutorial.md),
+[embed](../python/embed.md), [state machines](../python/state-machines.md), [extensions](../python/extensions.md).
 Names are relative to `raftcluster`; those that begin with
 `node.` are attributes of a `Node`. A lower-case name after "see" is a module, whose docstring has the details. Times
 are in seconds unless stated otherwise. A method listed under *asyncio* is the awaitable twin of the one without its

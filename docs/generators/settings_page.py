@@ -40,7 +40,7 @@ Greylist settings are not among these keys.
 |---|---|---|
 | `a/b` | the whole cluster | `raftcluster config set` |
 | `nodes/NAME/a/b` | overrides `a/b` on the node NAME | `raftcluster config set --node NAME` |
-| `local/a/b` | this node only, such as its [mail log](../logs-and-events.md#mail-log); \
+| `local/a/b` | this node only, such as its [mail log](../mail/mail-log.md#mail-log); \
 never replicated or backed up | `raftcluster config set --local` |
 
 ## Limits

@@ -45,7 +45,7 @@ class NodeSettings(TypedDict, total=False):
     machines: Sequence[StateMachine | Migration]
     """The embedder's state machines: all that the directory was run with before."""
     extensions: GivenExtensions
-    """The program's own extensions: see docs/extensions.md. Each is an instance, or a class that makes one."""
+    """The program's own extensions: see docs/python/extensions.md. Each is an instance, or a class that makes one."""
     features: Sequence[str] | None
     """The features that this version of the embedding product supports."""
     arbiter: bool | None
@@ -57,11 +57,11 @@ class NodeSettings(TypedDict, total=False):
     outlet: SystemLog | None
     nft: Nft | None
     alarm_command: str | None
-    """A shell command that one member runs when an alarm begins or ends; see docs/alarms.md."""
+    """A shell command that one member runs when an alarm begins or ends; see docs/cluster/alarms.md."""
     files: str | os.PathLike[str] | None
-    """The folder to which the shared files are written; see docs/files.md. An arbiter writes none."""
+    """The folder to which the shared files are written; see docs/mail/shared-tables.md. An arbiter writes none."""
     roster: Roster | None
-    """The hosts that the node admits when they prove the secret; see docs/forming.md.
+    """The hosts that the node admits when they prove the secret; see docs/cluster/roster.md.
 
     A `Service` with an empty directory forms the cluster with them.
     """
@@ -71,7 +71,7 @@ class NodeSettings(TypedDict, total=False):
     The default is $RAFTCLUSTER_NAMESERVERS, or else `system`.
     """
     quarantine: str | tuple[str, int] | None
-    """The loopback address at which the node takes mail for its own quarantine by LMTP; see docs/quarantine.md."""
+    """The loopback address at which the node takes mail for its own quarantine by LMTP; see docs/mail/quarantine.md."""
     release: str | tuple[str, int]
     """The SMTP server that gets released mail."""
     quarantine_size: int

@@ -17,4 +17,4 @@ def two_hosts_note(*, has_mail: bool) -> str:
         )
     else:
         abilities = "answers local reads, but takes no changes"
-    return f"if one host fails, the other {abilities}; a third voter mends that (docs/two-hosts.md)"
+    return f"if one host fails, the other {abilities}; a third voter mends that (docs/cluster/two-hosts.md)"

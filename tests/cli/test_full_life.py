@@ -1,4 +1,4 @@
-"""A cluster's whole life with the commands of docs/operate.md and real `serve` processes, in order."""
+"""A cluster's whole life with the commands of docs/cluster/members.md and real `serve` processes, in order."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from tests.support.checkout import ROOT
 
-_PAGE: Final = (ROOT / "docs" / "quarantine.md").read_text()
+_PAGE: Final = (ROOT / "docs" / "mail" / "quarantine.md").read_text()
 
 
 def _block_after(words: str) -> str:

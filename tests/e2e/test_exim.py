@@ -60,7 +60,7 @@ def unpacked() -> Path:
 @contextmanager
 def exim(hosts: Hosts, log: Path) -> Iterator[Path]:
     """Run it on the first host, which alone knows its user. Yields the folder of its queue."""
-    page = (checkout.ROOT / "docs/greylisting.md").read_text()
+    page = (checkout.ROOT / "docs/mail/greylisting.md").read_text()
     (recipe,) = re.findall(r"(?s)\n## Exim\n.*?```\n(.*?)```", page)
     for name, rest in ("passwd", f"{USER}::/:/bin/false"), ("group", ""):
         entries = f"Debian-exim:x:{USER}:{rest}\n{Path('/etc', name).read_text()}"

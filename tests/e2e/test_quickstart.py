@@ -1,4 +1,4 @@
-"""The commands of docs/quickstart.md, run one by one with a real Postfix.
+"""The commands of docs/mail/quickstart.md, run one by one with a real Postfix.
 
 The program is installed from this checkout, and the hosts have other addresses than those in the manual.
 """
@@ -23,7 +23,7 @@ from tests.support import checkout
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
-PAGE = checkout.ROOT / "docs" / "quickstart.md"
+PAGE = checkout.ROOT / "docs" / "mail" / "quickstart.md"
 SECONDS = 60.0
 NAMES = {1: "mx1.example.org", 2: "mx2.example.org", 3: "far.example.net"}
 ON = {"mx1#": 1, "mx2#": 2, "far$": 3}

@@ -1,4 +1,4 @@
-"""docs/embed.md and state-machines.md: every program runs and does what the pages say."""
+"""docs/python/embed.md and state-machines.md: every program runs and does what the pages say."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.local_host import LocalHost
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-PAGES = [ROOT / "docs" / "embed.md", ROOT / "docs" / "state-machines.md"]
+PAGES = [ROOT / "docs" / "python" / "embed.md", ROOT / "docs" / "python" / "state-machines.md"]
 JOIN, TESTS = "raftcluster.join(", "raftcluster.testing"
 """What the programs that do not run in the first host's process contain."""
 

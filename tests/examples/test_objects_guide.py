@@ -1,4 +1,4 @@
-"""docs/objects.md: every program runs as it is printed, and does what the page says."""
+"""docs/python/tutorial.md: every program runs as it is printed, and does what the page says."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.terminals import Terminals
 
-PAGE = (ROOT / "docs" / "objects.md").read_text()
+PAGE = (ROOT / "docs" / "python" / "tutorial.md").read_text()
 LIMITS, TEST, HOST, *SNIPPETS = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 SECONDS = 60.0
 
@@ -78,7 +78,7 @@ def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_p
 def test_the_fixture_is_called_as_the_page_says(raft_cluster: Callable[..., Cluster]) -> None:
     names: dict[str, Any] = {"raft_cluster": raft_cluster}
     [line] = re.findall(r"`(cluster = raft_cluster.*?)`", PAGE)
-    exec(compile(f"{LIMITS}\n{line}", "docs/objects.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+    exec(compile(f"{LIMITS}\n{line}", "docs/python/tutorial.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
     assert names["Limits"](names["cluster"][2], deadline=SECONDS).take("anna", 60) == 40
 
 
@@ -91,7 +91,7 @@ def test_the_snippets_run_from_top_to_bottom(
     names["raftcluster"] = raftcluster
 
     def run(source: str) -> None:
-        exec(compile(source, "docs/objects.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+        exec(compile(source, "docs/python/tutorial.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
 
     for source in (LIMITS, *SNIPPETS):
         if "(node)" not in source:

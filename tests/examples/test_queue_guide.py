@@ -1,4 +1,4 @@
-"""docs/queue.md: every program runs as it is printed, and does what the page says."""
+"""docs/python/queue.md: every program runs as it is printed, and does what the page says."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import pytest
 from tests.objects.hosts import ObjectHost
 from tests.support.checkout import ROOT
 
-PAGE = (ROOT / "docs" / "queue.md").read_text()
+PAGE = (ROOT / "docs" / "python" / "queue.md").read_text()
 WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 
 def run(source: str, names: dict[str, Any]) -> None:
-    exec(compile(source, "docs/queue.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+    exec(compile(source, "docs/python/queue.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""examples/watchdog.py on real nodes, and docs/extensions.md, whose code is taken from it or run here."""
+"""examples/watchdog.py on real nodes, and docs/python/extensions.md, whose code is taken from it or run here."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 SOURCE = (ROOT / "examples" / "watchdog.py").read_text()
-PAGE = (ROOT / "docs" / "extensions.md").read_text()
+PAGE = (ROOT / "docs" / "python" / "extensions.md").read_text()
 EXCERPT, SERVICE, MIGRATION, RESTORE, TEST = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 PUBLIC = {"raftcluster", "raftcluster.extension", "raftcluster.objects"}
 

@@ -177,7 +177,9 @@ def test_a_command_that_does_not_exist_is_noticed() -> None:
 
 
 def test_functions_in_the_architecture_exist() -> None:
-    rows = [line.split("|")[1:3] for line in (checkout.ROOT / "docs/architecture.md").read_text().splitlines()]
+    rows = [
+        line.split("|")[1:3] for line in (checkout.ROOT / "docs/contributing/architecture.md").read_text().splitlines()
+    ]
     file, missing, seen = "", [], set()
     for row in rows:
         if len(row) == 2 and (found := re.match(r" `([\w/]+\.py)` $", row[0]) or (row[0] == " " and file)):

@@ -1,4 +1,4 @@
-"""Every promise in docs/guarantees.md has a row in tests/GUARANTEES.md, whose tests and commands exist."""
+"""Every promise in docs/background/guarantees.md has a row in tests/GUARANTEES.md, whose tests and commands exist."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.simulation.profiles import PROFILES
 from tests.simulation.simulation import LIGHT
 from tests.support import checkout
 
-PROMISES = checkout.ROOT / "docs" / "guarantees.md"
+PROMISES = checkout.ROOT / "docs" / "background" / "guarantees.md"
 PROOFS = checkout.ROOT / "tests" / "GUARANTEES.md"
 UNCHECKED = "not checked: "
 """Instead of a command, where nothing is promised."""

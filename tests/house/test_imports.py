@@ -1,4 +1,4 @@
-"""The import rules of docs/architecture.md, checked over the syntax trees; and that the check can fail."""
+"""The import rules of docs/contributing/architecture.md, checked over the syntax trees; and that the check can fail."""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def test_prometheus_scrapes_alerts_and_has_data_for_each_panel(cluster: Cluster,
             return answer.status == 200 and json.load(answer)["data"]["result"]
 
     [(config, job)] = re.findall(
-        r"```yaml\n(.*?scrape_configs:\n)(.*?)```", (ROOT / "docs/monitoring.md").read_text(), re.DOTALL
+        r"```yaml\n(.*?scrape_configs:\n)(.*?)```", (ROOT / "docs/cluster/monitoring.md").read_text(), re.DOTALL
     )
     for node in cluster.nodes:
         web = WebClient(node.directory)

@@ -1,4 +1,4 @@
-"""One node that grows under load, two nodes, four nodes: what docs/operate.md says of them, with real processes.
+"""One node that grows under load, two nodes, four nodes: what docs/cluster/members.md says of them, with real processes.
 
 No sender waits long enough to pass, so every decision of the cluster is a deferral, with another status than
 one by `on_unavailable`.

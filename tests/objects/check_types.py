@@ -1,4 +1,4 @@
-"""Check that mypy --strict and pyright accept the code of docs/objects.md, and find every mistake in `mistakes.py`.
+"""Check that mypy --strict and pyright accept the code of docs/python/tutorial.md, and find every mistake in `mistakes.py`.
 
 This is a part of `./run types`.
 """
@@ -27,7 +27,9 @@ node = raftcluster.Node.open("mx1")
 def guide() -> dict[str, str]:
     """The guide's code by the names of its files."""
     files = {"guide.py": PRELUDE}
-    for before, code in re.findall(r"(.*?)```python\n(.*?)```", (ROOT / "docs/objects.md").read_text(), re.DOTALL):
+    for before, code in re.findall(
+        r"(.*?)```python\n(.*?)```", (ROOT / "docs/python/tutorial.md").read_text(), re.DOTALL
+    ):
         name = (FILE_NAME.findall(before) or ["guide.py"])[-1]
         files[name] = files.get(name, "") + code
     return files

@@ -1,6 +1,6 @@
 """The one history that all nodes must have: every committed entry, carried out once, by a plain reading of the rules.
 
-Written from docs/architecture.md and the descriptions of the formats, without the engine's code: dictionaries for
+Written from docs/contributing/architecture.md and the descriptions of the formats, without the engine's code: dictionaries for
 tables, a list for the ring of results. The machines are the nodes' own; that they are right is their own tests' matter,
 that every node gets the same out of them is this one's.
 

@@ -1,4 +1,4 @@
-"""Import rules: docs/architecture.md as a check over syntax trees.
+"""Import rules: docs/contributing/architecture.md as a check over syntax trees.
 
 `violations` takes the library's sources by path and returns one line per offence, so that the check itself can be
 shown a tree that must not pass.

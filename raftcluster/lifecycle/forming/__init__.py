@@ -1,7 +1,7 @@
 """Forms a cluster from settings that are the same on every host: its name, its hosts and a secret.
 
 Begin with `empty_host`, which founds or joins; `inviter` is a member's side. `roster` has the settings, and `protocol`
-the proofs. The manual is docs/forming.md.
+the proofs. The manual is docs/cluster/roster.md.
 
 1. Only the first host of the list founds, and only when each other host has just proven to be that host, to be empty,
    and to want the same kind of cluster: with mail or without. Observers need not answer, but none may have answered

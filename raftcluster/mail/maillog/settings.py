@@ -110,4 +110,4 @@ def parse_receiver(export: str) -> tuple[str, tuple[str, int]]:
 
 
 def _rejected(name: str, what: str) -> Rejected:
-    return Rejected(f"{name} {what}", subject=PREFIX + name, remedy="see docs/logs-and-events.md")
+    return Rejected(f"{name} {what}", subject=PREFIX + name, remedy="see docs/mail/mail-log.md")

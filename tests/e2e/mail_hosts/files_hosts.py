@@ -1,4 +1,4 @@
-"""Hosts with a real Postfix that has the lines of docs/files.md, and a node that does not run as root."""
+"""Hosts with a real Postfix that has the lines of docs/mail/shared-tables.md, and a node that does not run as root."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class FilesHost(RaftNode):
     def __init__(self, hosts: Hosts, number: int, folder: Path, log: SystemLog) -> None:
         super().__init__(hosts, number, folder)
         self.shared = folder / f"shared{number}"
-        (lines,) = re.findall(r"```\n(shared = [^`]*)```", (checkout.ROOT / "docs/files.md").read_text())
+        (lines,) = re.findall(r"```\n(shared = [^`]*)```", (checkout.ROOT / "docs/mail/shared-tables.md").read_text())
         lines = lines.replace("/var/lib/raftcluster-files", str(self.shared))
         lines += "virtual_mailbox_maps = $relay_recipient_maps\nsmtpd_error_sleep_time = 0\n"
         lines += "smtpd_client_connection_count_limit = 0\n"

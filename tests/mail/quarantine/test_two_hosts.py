@@ -1,4 +1,4 @@
-"""One of two hosts fails: what docs/two-hosts.md says that the other one can do."""
+"""One of two hosts fails: what docs/cluster/two-hosts.md says that the other one can do."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def move_in(
         author, reason: By whom and why the changes are made. Both are kept in the audit trail.
 
     Returns:
-        A dictionary that reports what was taken and what was left out. docs/moving-in.md explains its keys.
+        A dictionary that reports what was taken and what was left out. docs/mail/moving-in.md explains its keys.
 
     Raises:
         Rejected: The predecessor is unknown, or a source cannot be read. Nothing was changed.

@@ -1,0 +1,86 @@
+site_name: raftcluster
+
+nav:
+  - Start:
+      - index.md
+      - how-it-works.md
+      - comparison.md
+      - glossary.md
+  - Mail:
+      - mail/quickstart.md
+      - mail/postfix.md
+      - mail/exim.md
+      - mail/moving-in.md
+      - mail/greylisting.md
+      - mail/lists.md
+      - mail/spf.md
+      - mail/report.md
+      - mail/mail-log.md
+      - mail/shared-tables.md
+      - mail/quarantine.md
+      - mail/held-mail.md
+      - mail/quarantine-storage.md
+      - mail/help-desk.md
+      - mail/troubleshooting.md
+  - Cluster:
+      - Build it:
+          - cluster/sizing.md
+          - cluster/install.md
+          - cluster/forming.md
+          - cluster/setup.md
+          - cluster/roster.md
+          - cluster/ansible.md
+          - cluster/containers.md
+          - cluster/network.md
+          - cluster/two-hosts.md
+          - cluster/observers.md
+      - Run it:
+          - cluster/members.md
+          - cluster/leader.md
+          - cluster/certificates.md
+          - cluster/access.md
+          - cluster/alarms.md
+          - cluster/monitoring.md
+          - cluster/audit.md
+          - cluster/backup.md
+          - cluster/upgrade.md
+      - Repair or end it:
+          - cluster/repair.md
+          - cluster/recover.md
+          - cluster/destroy.md
+  - Python:
+      - Replicated objects:
+          - python/tutorial.md
+          - python/ready-made.md
+          - python/queue.md
+          - python/tables.md
+          - python/commands.md
+          - python/batches.md
+          - python/asyncio.md
+          - python/changing-a-class.md
+          - python/testing.md
+          - python/examples.md
+      - A node in your program:
+          - python/embed.md
+          - python/workers.md
+          - python/configuration.md
+          - python/leases.md
+          - python/mail.md
+          - python/extensions.md
+          - python/status-page.md
+          - python/state-machines.md
+  - Background:
+      - background/guarantees.md
+      - background/security.md
+      - background/performance.md
+      - background/replay.md
+      - contributing/architecture.md
+  - Reference:
+      - reference/cli.md
+      - reference/settings.md
+      - reference/alarms.md
+      - reference/events.md
+      - reference/exit-codes.md
+      - reference/data-directory.md
+      - reference/limits.md
+      - reference/python.md
