@@ -27,7 +27,8 @@ _FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99", "daily_g
 _TARGETS_HEAD: Final = (
     "# Targets for speed\n\n"
     "`./run bench --write` makes this file from the targets in [cases.py](cases.py) and the\n"
-    "[samples](samples.json) of its run. [Performance](../docs/background/performance.md) has the table and the method.\n"
+    "[samples](samples.json) of its run. [Performance](../docs/background/performance.md) has the table "
+    "and the method.\n"
     "A target is judged by the median of the rounds, and a failed check on either side misses it.\n"
 )
 

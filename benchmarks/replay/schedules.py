@@ -1,4 +1,7 @@
-"""Retry schedules: the seconds from a message's first attempt to each retry. docs/background/replay.md names the sources."""
+"""Retry schedules: the seconds from a message's first attempt to each retry.
+
+docs/background/replay.md names the sources.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The generator of docs/demo.svg, the terminal picture in the README, which it makes from the output of the demo.
+"""The generator of docs/demo.svg, the terminal picture in the manual, which it makes from the output of the demo.
 
 Run it as `python -m docs.generators.demo_picture --write`.
 """

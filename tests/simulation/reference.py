@@ -1,8 +1,8 @@
 """The one history that all nodes must have: every committed entry, carried out once, by a plain reading of the rules.
 
-Written from docs/contributing/architecture.md and the descriptions of the formats, without the engine's code: dictionaries for
-tables, a list for the ring of results. The machines are the nodes' own; that they are right is their own tests' matter,
-that every node gets the same out of them is this one's.
+Written from docs/contributing/architecture.md and the descriptions of the formats, without the engine's code:
+dictionaries for tables, a list for the ring of results. The machines are the nodes' own. Their own tests show that they
+are right, and this one shows that every node gets the same out of them.
 
 A *digest* is the sum of the hashes of all rows. Digests are comparable only within one Python process, and are compared
 only there.
