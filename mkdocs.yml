@@ -83,4 +83,24 @@ nav:
       - reference/exit-codes.md
       - reference/data-directory.md
       - reference/limits.md
-      - reference/python.md
+      - Python:
+          - Overview: reference/python.md
+          - Replicated objects: reference/python/objects.md
+          - Ready-made objects: reference/python/ready-made.md
+          - Tests: reference/python/testing.md
+          - Nodes and workers: reference/python/nodes.md
+          - Errors: reference/python/errors.md
+          - State machines: reference/python/state-machines.md
+          - Extensions: reference/python/extensions.md
+          - Configuration, leases and notifications: reference/python/configuration.md
+          - Greylisting: reference/python/greylisting.md
+          - Quarantine: reference/python/quarantine.md
+          - Postfix: reference/python/postfix.md
+          - Shared tables: reference/python/shared-tables.md
+          - Logs and reports: reference/python/logs.md
+          - Members and certificates: reference/python/members.md
+          - Backups and verification: reference/python/backups.md
+          - Repeatable changes: reference/python/repeatable-changes.md
+          - Status: reference/python/status.md
+          - Installation over SSH: reference/python/installation.md
+          - Discovery of hosts: reference/python/discovery.md

@@ -26,7 +26,7 @@ def to_markdown(docstring: str) -> str:
     return "\n\n".join(filter(None, _blocks(text)))
 
 
-def to_table_cell(docstring: str) -> str:
+def to_line(docstring: str) -> str:
     """Return the docstring as one line of Markdown."""
     without_bullets = re.sub(r"(?m)^\* ", "", to_markdown(docstring))
     return " ".join(without_bullets.split())

@@ -1,85 +1,220 @@
-"""Generates docs/reference/python.md from the docstrings: `python -m docs.generators.python_page --write`."""
+"""Generates the Python reference from the docstrings: `python -m docs.generators.python_page --write`.
+
+docs/reference/python.md lists the areas and their names, and docs/reference/python/ has one page for each area.
+"""
 
 from __future__ import annotations
 
 import ast
-import re
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import cache
+from pathlib import Path
 
-from docs.generators.python_docstring import argument_names, to_markdown, to_table_cell
+from docs.generators.anchors import Anchors
+from docs.generators.python_docstring import argument_names, to_line, to_markdown
 from docs.generators.python_source import Definition, Function, find
 from tests.support.checkout import ROOT
 
-PAGE = ROOT / "docs" / "reference" / "python.md"
+INDEX = ROOT / "docs" / "reference" / "python.md"
+FOLDER = INDEX.with_suffix("")
 HEADER = """# Python reference
 
-Generated from the docstrings by `python -m docs.generators.python_page --write`. Guides: [objects](../python/tutorial.md),
-[embed](../python/embed.md), [state machines](../python/state-machines.md), [extensions](../python/extensions.md).
-Names are relative to `raftcluster`; those that begin with
-`node.` are attributes of a `Node`. A lower-case name after "see" is a module, whose docstring has the details. Times
-are in seconds unless stated otherwise. A method listed under *asyncio* is the awaitable twin of the one without its
-first `a`.
+Look up a class or a function of the library here. If you are new to the library, start with
+[the tutorial](../python/tutorial.md).
 
-"""
-GROUPS = {
-    "Replicated objects": """
-        objects.Replicated objects.command objects.read objects.BoundMethod objects.CallBatch objects.Table
-        objects.BoundTable objects.StoredAs
-        objects.Random objects.Watch objects.AsyncWatch objects.Change objects.NoSuchKey objects.FellBehind once
-        Migration
-    """,
-    "Ready-made objects": """
-        objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.DeadLetter objects.QueueFull
-        objects.RateLimit objects.RateExceeded objects.named
-    """,
-    "Tests": "testing.Cluster testing.ReplicasDiffer testing.NotReplayed",
-    "Nodes and workers": (
-        "init join Node NodeSettings Service Roster Worker WorkerServer Client Consistency set_interpreter"
+* Names are relative to the package `raftcluster`: `objects.Queue` is `raftcluster.objects.Queue`.
+* A name that begins with `node.` is an attribute of a `Node`.
+* Times are in seconds, unless the text gives another unit.
+* A lower-case name after "see" is a module. The docstring of that module has the details.
+* A method that is listed under "For asyncio" is the awaitable form of the method without the first `a`.
+
+These pages are generated from the docstrings by `python -m docs.generators.python_page --write`."""
+
+
+@dataclass(frozen=True)
+class Area:
+    """One page of the reference."""
+
+    page: str
+    """The name of the file in `FOLDER`, without its suffix."""
+    title: str
+    purpose: str
+    guide: str
+    """A link to the page of the manual that introduces the area."""
+    names: str
+    """The names that the page describes, separated by white space."""
+
+
+AREAS = (
+    Area(
+        page="objects",
+        title="Replicated objects",
+        purpose="Use these names to write a class whose state is the same on every node.",
+        guide="[the tutorial](../../python/tutorial.md)",
+        names="""
+            objects.Replicated objects.command objects.read objects.BoundMethod objects.CallBatch objects.Table
+            objects.BoundTable objects.StoredAs objects.Random objects.Watch objects.AsyncWatch objects.Change
+            objects.NoSuchKey objects.FellBehind once Migration
+        """,
     ),
-    "Errors": """
-        RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning
-        LinkRefused OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull
-        BackupDamaged BackupForeign BackupIncomplete
-    """,
-    "State machines": "StateMachine ReadTables Tables Host",
-    "Extensions": """
-        extension.Extension extension.NodeContext extension.NodeContext.local extension.ExtendedNode
-        extension.TickHost extension.MemberLinks extension.RecordedFiles
-        extension.Call extension.StreamService extension.Stream extension.Route extension.Metric extension.Histogram
-        extension.CheckCounts extension.AuditTrail extension.Audited extension.TrailStep extension.EventKind
-        extension.GatedMachine extension.GatedMachine.gate extension.FeatureTable extension.PagePart
-    """,
-    "Greylisting": """
-        Greylist Mail Verdict node.greylist.lists node.greylist.records node.greylist.correspondents list_warning
-        move_in
-    """,
-    "Configuration, leases, notifications": "Config Leases Lease LeaseHeld LeaseLost Notifications Notification",
-    "Quarantine": "Quarantine Envelope SmtpDelivery",
-    "Postfix": "PostfixUse postfix_lines check_postfix Finding",
-    "Shared files": "node.files",
-    "Members and certificates": """
-        node.members node.tokens node.certs rejoin readdress bury request_certificate write_bundle import_bundle
-        verify_certificates
-    """,
-    "Backups and verification": """
-        backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview backup.Survivor
-        backup.recover backup.Recovered backup.FileCounts scrub verify_config
-    """,
-    "Repeatable changes": "existing_node has_settings has_value listed_patterns missing_patterns",
-    "Status": "NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE",
-    "Logs and reports": """
-        node.maillog read_logs select_logs read_events postgrey_lines greylist_report GreylistReport report_tables
-        report_html postgreyreport_lines
-    """,
-    "Installation over SSH": """
-        setup install upgrade uninstall artefact installed_artefact Artefact Way Pushed PushFailed Login HostKey
-        Report ChecksFailed
-    """,
-    "Discovery of hosts": "discover browse known_hosts examine Wanted Candidate Survey Checked MixedRealms",
-}
-"""Heading -> the names below it. A test holds that no exported name is missing."""
+    Area(
+        page="ready-made",
+        title="Ready-made objects",
+        purpose="These are replicated objects that you can use without writing a class.",
+        guide="[the guide to ready-made objects](../../python/ready-made.md)",
+        names="""
+            objects.Dict objects.Set objects.Counter objects.Queue objects.Delivery objects.DeadLetter objects.QueueFull
+            objects.RateLimit objects.RateExceeded objects.named
+        """,
+    ),
+    Area(
+        page="testing",
+        title="Tests",
+        purpose="Use these names to run a cluster inside a test.",
+        guide="[the guide to testing](../../python/testing.md)",
+        names="testing.Cluster testing.ReplicasDiffer testing.NotReplayed",
+    ),
+    Area(
+        page="nodes",
+        title="Nodes and workers",
+        purpose="Use these names to run a node in your program, or to reach a node from another process.",
+        guide="[the guide to embedding](../../python/embed.md)",
+        names="init join Node NodeSettings Service Roster Worker WorkerServer Client Consistency set_interpreter",
+    ),
+    Area(
+        page="errors",
+        title="Errors",
+        purpose="These are the exceptions that many calls have in common.",
+        guide="[the guarantees](../../background/guarantees.md)",
+        names="""
+            RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning
+            LinkRefused OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull
+            BackupDamaged BackupForeign BackupIncomplete
+        """,
+    ),
+    Area(
+        page="state-machines",
+        title="State machines",
+        purpose="Use these names to write a state machine, the layer below replicated objects.",
+        guide="[the guide to state machines](../../python/state-machines.md)",
+        names="StateMachine ReadTables Tables Host",
+    ),
+    Area(
+        page="extensions",
+        title="Extensions",
+        purpose="Use these names to add your own calls, status and alarms to a node.",
+        guide="[the guide to extensions](../../python/extensions.md)",
+        names="""
+            extension.Extension extension.NodeContext extension.NodeContext.local extension.ExtendedNode
+            extension.TickHost extension.MemberLinks extension.RecordedFiles extension.Call extension.StreamService
+            extension.Stream extension.Route extension.Metric extension.Histogram extension.CheckCounts
+            extension.AuditTrail extension.Audited extension.TrailStep extension.EventKind extension.GatedMachine
+            extension.GatedMachine.gate extension.FeatureTable extension.PagePart
+        """,
+    ),
+    Area(
+        page="configuration",
+        title="Configuration, leases and notifications",
+        purpose="Use these names to share settings, to hold leases and to notify other nodes.",
+        guide="[the guide to configuration](../../python/configuration.md)",
+        names="Config Leases Lease LeaseHeld LeaseLost Notifications Notification",
+    ),
+    Area(
+        page="greylisting",
+        title="Greylisting",
+        purpose="Use these names to check mail against the greylist and to manage its lists.",
+        guide="[the guide to mail in Python](../../python/mail.md)",
+        names="""
+            Greylist Mail Verdict node.greylist.lists node.greylist.records node.greylist.correspondents list_warning
+            move_in
+        """,
+    ),
+    Area(
+        page="quarantine",
+        title="Quarantine",
+        purpose="Use these names to hold, find and release mail.",
+        guide="[the guide to the quarantine](../../mail/quarantine.md)",
+        names="Quarantine Envelope SmtpDelivery",
+    ),
+    Area(
+        page="postfix",
+        title="Postfix",
+        purpose="Use these names to print and to check the lines that Postfix needs.",
+        guide="[the guide to Postfix](../../mail/postfix.md)",
+        names="PostfixUse postfix_lines check_postfix Finding",
+    ),
+    Area(
+        page="shared-tables",
+        title="Shared tables",
+        purpose="Use `node.files` to keep the same files on every host.",
+        guide="[the guide to shared tables](../../mail/shared-tables.md)",
+        names="node.files",
+    ),
+    Area(
+        page="logs",
+        title="Logs and reports",
+        purpose="Use these names to read the mail log and the events, and to make reports.",
+        guide="[the guide to the mail log](../../mail/mail-log.md)",
+        names="""
+            node.maillog read_logs select_logs read_events postgrey_lines greylist_report GreylistReport report_tables
+            report_html postgreyreport_lines
+        """,
+    ),
+    Area(
+        page="members",
+        title="Members and certificates",
+        purpose="Use these names to add and remove members, and to manage their certificates.",
+        guide="[the guide to members](../../cluster/members.md)",
+        names="""
+            node.members node.tokens node.certs rejoin readdress bury request_certificate write_bundle import_bundle
+            verify_certificates
+        """,
+    ),
+    Area(
+        page="backups",
+        title="Backups and verification",
+        purpose="Use these names to save, check and restore the data of a cluster.",
+        guide="[the guide to backups](../../cluster/backup.md)",
+        names="""
+            backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview
+            backup.Survivor backup.recover backup.Recovered backup.FileCounts scrub verify_config
+        """,
+    ),
+    Area(
+        page="repeatable-changes",
+        title="Repeatable changes",
+        purpose="Use these functions to find out whether a change has already been made.",
+        guide="[the guide to Ansible](../../cluster/ansible.md)",
+        names="existing_node has_settings has_value listed_patterns missing_patterns",
+    ),
+    Area(
+        page="status",
+        title="Status",
+        purpose="These names describe the state of a node and of its cluster.",
+        guide="[the guide to monitoring](../../cluster/monitoring.md)",
+        names="NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE",
+    ),
+    Area(
+        page="installation",
+        title="Installation over SSH",
+        purpose="Use these names to install, upgrade and remove raftcluster on other hosts.",
+        guide="[the guide to setting up hosts](../../cluster/setup.md)",
+        names="""
+            setup install upgrade uninstall artefact installed_artefact Artefact Way Pushed PushFailed Login HostKey
+            Report ChecksFailed
+        """,
+    ),
+    Area(
+        page="discovery",
+        title="Discovery of hosts",
+        purpose="Use these names to find hosts that could become members.",
+        guide="[the guide to forming a cluster](../../cluster/forming.md)",
+        names="discover browse known_hosts examine Wanted Candidate Survey Checked MixedRealms",
+    ),
+)
+"""The pages in their order. A test checks that no exported name is missing."""
 PARTS = {
     "NodeSettings": "assembly.node.NodeSettings",
     "node.greylist.lists": "mail.greylist.lists.api.GreylistLists",
@@ -138,12 +273,14 @@ OPERATORS = {
     "__enter__": "with",
     "__aenter__": "async with",
 }
-WIDTH = 120
+SHOWN_DECORATORS = ("command", "read", "classmethod")
+SIGNATURE_WIDTH = 80
+"""A longer signature gets one line for each parameter."""
 
 
 def names() -> list[str]:
-    """All names of the page."""
-    return " ".join(GROUPS.values()).split()
+    """Return all names of the reference."""
+    return [name for area in AREAS for name in area.names.split()]
 
 
 @cache
@@ -175,7 +312,7 @@ def twins(found: dict[str, Definition]) -> list[str]:
 
 
 def undocumented() -> Iterator[str]:
-    """The names and methods of the page that have no docstring."""
+    """The names and methods of the reference that have no docstring."""
     for name in names():
         found = members(name)
         yield from [] if definition(name).doc else [name]
@@ -184,7 +321,7 @@ def undocumented() -> Iterator[str]:
 
 
 def unknown_arguments() -> Iterator[str]:
-    """Yield each argument that a docstring of the page describes under `Args:`, and that its function lacks."""
+    """Yield each argument that a docstring of the reference describes under `Args:`, and that its function lacks."""
     for name in names():
         for function in [definition(name), *members(name).values()]:
             if isinstance(function.node, Function):
@@ -194,52 +331,56 @@ def unknown_arguments() -> Iterator[str]:
                     yield from (f"{name}: {function.name}({each})" for each in unknown)
 
 
-def _call(name: str, function: Definition) -> str:
+def _signature(name: str, function: Definition) -> str:
+    """Return a block of code that shows how the function is called."""
     parameters, result = function.signature()
     start = "async " * isinstance(function.node, ast.AsyncFunctionDef) + name
     end = "" if result in ("None", "") else f" -> {result}"
-    lines = [f"{start}("]
-    for parameter in parameters:
-        if len(lines[-1]) + len(parameter) > WIDTH:
-            lines.append("    ")
-        lines[-1] += f"{parameter}, "
-    return "\n".join(line.rstrip() for line in lines).removesuffix(",") + f"){end}"
+    call = f"{start}({', '.join(parameters)}){end}"
+    if len(call) > SIGNATURE_WIDTH and parameters:
+        call = "\n".join([f"{start}(", *(f"    {each}," for each in parameters), f"){end}"])
+    decorators = [f"@{each}" for each in function.decorators if each in SHOWN_DECORATORS]
+    return "\n".join(["```python", *decorators, call, "```"])
 
 
-def _method(name: str, method: Definition) -> str:
-    """Return the method as an item of a list. MkDocs keeps further paragraphs in an item only under four spaces."""
-    marks = "".join(f"*{each}* " for each in method.decorators if each in ("command", "read", "classmethod"))
-    call = re.sub(r"\n +", " ", _call(name, method)).replace("( ", "(")
-    text = f"{marks}`{call}`" + (f"<br>\n{to_markdown(method.doc)}" if method.doc else "")
-    return "* " + re.sub(r"\n(?=.)", "\n    ", text)
+def _method(owner: str, key: str, method: Definition) -> Iterator[str]:
+    if key == "__init__":
+        yield _signature(_last(owner), method)
+    else:
+        yield f"### `{owner}.{key}`"
+        yield _signature("x" if key == "__call__" else key, method)
+    yield to_markdown(method.doc)
+
+
+def _field(field: Definition) -> str:
+    kind = "" if isinstance(field.node, ast.Assign) else f" (`{field.annotation}`)"
+    return f"* `{field.name}`{kind}" + (f": {to_line(field.doc)}" if field.doc else "")
 
 
 def _class(name: str, kind: Definition) -> Iterator[str]:
     found = members(name)
     asynchronous = twins(found)
     bases = [f"`{base.name}`" for base in kind.bases() if base.name in map(_last, names())]
-    facts = [f"Derived from {' and '.join(bases)}."] if bases else []
+    facts = [f"The class is derived from {' and '.join(bases)}."] if bases else []
     if (code := found.pop("code", None)) and isinstance(value := getattr(code.node, "value", None), ast.Constant):
-        facts.append(f"Code `{value.value!s}`.")
+        facts.append(f"Its code is `{value.value!s}`.")
     elif code:
         found["code"] = code
     if operators := [f"`{text}`" for key, text in OPERATORS.items() if key in found]:
-        facts.append(f"Supports {', '.join(operators)}.")
+        facts.append(f"An instance supports {', '.join(operators)}.")
     yield " ".join(facts)
+    if constructor := found.pop("__init__", None):
+        yield from _method(name, "__init__", constructor)
     rest = {key: each for key, each in found.items() if key not in OPERATORS and key not in asynchronous}
     fields = [each for each in rest.values() if each.is_field and (each.doc or not isinstance(each.node, ast.Assign))]
     if fields:
-        rows = [(each.name, _type(each), to_table_cell(each.doc)) for each in fields]
-        cells = [" | ".join(cell.replace("|", "\\|") for cell in (f"`{key}`", *others)) for key, *others in rows]
-        yield "| field | type | |\n|---|---|---|\n" + "\n".join(f"| {row.rstrip()} |" for row in cells)
-    called = {"__init__": _last(name), "__call__": "x"}
-    yield "\n\n".join(_method(called.get(key, key), each) for key, each in rest.items() if not each.is_field)
+        yield "**Attributes:**"
+        yield "\n".join(map(_field, fields))
     if asynchronous:
-        yield f"*asyncio:* {', '.join(f'`{each}`' for each in asynchronous)}."
-
-
-def _type(field: Definition) -> str:
-    return "" if isinstance(field.node, ast.Assign) else f"`{field.annotation}`"
+        yield f"**For asyncio:** {', '.join(f'`{each}`' for each in asynchronous)}."
+    for key, each in rest.items():
+        if not each.is_field:
+            yield from _method(name, key, each)
 
 
 def _last(name: str) -> str:
@@ -248,9 +389,9 @@ def _last(name: str) -> str:
 
 def _entry(name: str) -> Iterator[str]:
     found = definition(name)
-    yield f"### `{name}`"
+    yield f"## `{name}`"
     if isinstance(found.node, ast.FunctionDef):
-        yield f"```\n{_call(_last(name), found)}\n```"
+        yield _signature(_last(name), found)
     elif isinstance(found.node, ast.Assign):
         yield f"`{found.annotation}`"
     yield to_markdown(found.doc)
@@ -258,20 +399,46 @@ def _entry(name: str) -> Iterator[str]:
         yield from _class(name, found)
 
 
-def _link(heading: str, text: str) -> str:
-    return f"[{text}](#{re.sub(r'[^a-z0-9_ -]', '', heading.lower()).replace(' ', '-')})"
+def _area_page(area: Area) -> str:
+    opening = (
+        f"{area.purpose}\nFor an introduction, read {area.guide}.\n"
+        "The [overview of the reference](../python.md) lists all names and explains the notation."
+    )
+    entries = [part for name in area.names.split() for part in _entry(name)]
+    return _joined([f"# Python reference: {area.title}", opening, *entries])
 
 
-def page() -> str:
-    """The text of docs/reference/python.md."""
-    parts = ["\n".join(f"* {_link(title, title)}" for title in GROUPS)]
-    for title, group in GROUPS.items():
-        parts += [f"## {title}", *(part for name in group.split() for part in _entry(name))]
-    return HEADER + "\n\n".join(filter(None, parts)) + "\n"
+def _index() -> str:
+    parts = [HEADER]
+    for area in AREAS:
+        target = f"{FOLDER.name}/{area.page}.md"
+        anchors = Anchors()
+        links = [f"[`{name}`]({target}#{anchors.add(name)})" for name in area.names.split()]
+        parts += [f"## {area.title}", area.purpose, ",\n".join(links)]
+    return _joined(parts)
+
+
+def _joined(parts: list[str]) -> str:
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def pages() -> dict[Path, str]:
+    """Return the text of each file of the reference."""
+    return {INDEX: _index()} | {FOLDER / f"{area.page}.md": _area_page(area) for area in AREAS}
+
+
+def write() -> None:
+    """Write the reference, and delete the pages of areas that no longer exist."""
+    texts = pages()
+    FOLDER.mkdir(exist_ok=True)
+    for outdated in set(FOLDER.glob("*.md")) - set(texts):
+        outdated.unlink()
+    for file, text in texts.items():
+        file.write_text(text)
 
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["--write"]:
-        PAGE.write_text(page())
+        write()
     else:
         sys.exit("usage: python -m docs.generators.python_page --write")

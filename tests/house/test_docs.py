@@ -11,6 +11,7 @@ import click
 import pytest
 
 from docs.generators import cli_page, exit_codes_page, logs_page, python_page, settings_page
+from docs.generators.anchors import Anchors
 from raftcluster import errors
 from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.machine.settings import NAMES
@@ -73,7 +74,8 @@ def test_the_mail_log_is_documented_as_it_is() -> None:
 
 
 def test_the_python_names_are_documented_as_they_are() -> None:
-    assert python_page.PAGE.read_text() == python_page.page(), "run: python -m docs.generators.python_page --write"
+    written = {file: file.read_text() for file in [python_page.INDEX, *python_page.FOLDER.iterdir()]}
+    assert written == python_page.pages(), "run: python -m docs.generators.python_page --write"
     assert list(python_page.undocumented()) == []
     assert list(python_page.unknown_arguments()) == []
 
@@ -133,7 +135,7 @@ def test_links_between_documents_lead_somewhere(document: str) -> None:
 def anchors(text: str) -> set[str]:
     """The fragments by which a page's headings are linked, as GitHub makes them."""
     headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return set(map(Anchors().add, headings))
 
 
 def test_the_anchor_of_a_heading() -> None:
@@ -142,6 +144,10 @@ def test_the_anchor_of_a_heading() -> None:
         "changes-who-when",
         "raftcluster-init",
     }
+
+
+def test_a_repeated_heading_gets_a_number() -> None:
+    assert anchors("# Limits\n## Limits\n## `limits`\n") == {"limits", "limits-1", "limits-2"}
 
 
 def test_every_verb_of_run_leads_somewhere() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from docs.generators.python_docstring import argument_names, to_markdown, to_table_cell
+from docs.generators.python_docstring import argument_names, to_line, to_markdown
 
 DOCSTRING = """Take an item.
 
@@ -59,7 +59,7 @@ def test_the_described_arguments_are_found() -> None:
 
 def test_the_section_of_a_property_fits_a_cell() -> None:
     docstring = "The token.\n\nRaises:\n    LeaseLost: It is not held."
-    assert to_table_cell(docstring) == "The token. **Raises:** `LeaseLost`: It is not held."
+    assert to_line(docstring) == "The token. **Raises:** `LeaseLost`: It is not held."
 
 
 def test_an_entry_without_a_name_is_refused() -> None:
