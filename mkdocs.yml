@@ -1,4 +1,64 @@
+# The manual as a site: `./run docs` builds it, and `./run docs serve` previews it.
 site_name: raftcluster
+site_description: Replicated objects for Python programs, and one greylist and quarantine for all MX hosts
+site_dir: build/site
+use_directory_urls: false # Links then work without a web server, too.
+strict: true
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+exclude_docs: |
+  /generators/
+  /site/
+not_in_nav: |
+  /repository/
+
+hooks:
+  - docs/site/hooks.py
+watch:
+  - CHANGELOG.md
+  - CONTRIBUTING.md
+  - examples
+
+theme:
+  name: material
+  font: false # The theme would load its fonts from the internet.
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.prune
+    - navigation.sections
+    - navigation.tabs
+    - search.highlight
+    - toc.follow
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+extra_css:
+  - manual.css
+extra:
+  generator: false
+  polyfills:
+    - assets/instead-of-iframe-worker.js # docs/site/hooks.py makes this file.
+
+plugins:
+  - search:
+      separator: '[\s\-.,:;=/()\[\]"]+' # `put` then finds `Queue.put`.
+  - offline
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - sane_lists
+  - toc:
+      permalink: true
+      toc_depth: 3
 
 nav:
   - Start:
@@ -74,7 +134,6 @@ nav:
       - background/security.md
       - background/performance.md
       - background/replay.md
-      - contributing/architecture.md
   - Reference:
       - reference/cli.md
       - reference/settings.md
@@ -104,3 +163,7 @@ nav:
           - Status: reference/python/status.md
           - Installation over SSH: reference/python/installation.md
           - Discovery of hosts: reference/python/discovery.md
+  - Project:
+      - repository/CHANGELOG.md
+      - repository/CONTRIBUTING.md
+      - contributing/architecture.md

@@ -57,7 +57,7 @@ def test_the_described_arguments_are_found() -> None:
     assert argument_names(DOCSTRING) == ["lifetime", "start", "stop", "named"]
 
 
-def test_the_section_of_a_property_fits_a_cell() -> None:
+def test_the_section_of_a_property_fits_one_line() -> None:
     docstring = "The token.\n\nRaises:\n    LeaseLost: It is not held."
     assert to_line(docstring) == "The token. **Raises:** `LeaseLost`: It is not held."
 
