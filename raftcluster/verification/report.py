@@ -100,7 +100,7 @@ class VerificationReport:
         """The error that `check` raises, or None."""
         if damage := self._damage():
             where, odd = (", ".join(sorted(set(column))) for column in zip(*damage, strict=True))
-            remedy = "stop a damaged node and run raftcluster rejoin there; see docs/cluster/members.md"
+            remedy = "stop a damaged node and run raftcluster rejoin there; see docs/cluster/repair.md"
             return Damaged(f"{where} of {odd}", subject=odd, remedy=remedy)
         if self.verdict == "incomplete":
             silent = [f"{each.name} ({each.reason})" for each in self.nodes if each.reason]
