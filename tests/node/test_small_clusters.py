@@ -1,4 +1,6 @@
-"""One node that grows under load, two nodes, four nodes: what docs/cluster/members.md says of them, with real processes.
+"""Small clusters of real processes: one node that grows under load, two nodes, and four nodes.
+
+The tests check what docs/cluster/members.md and two-hosts.md say about clusters of these sizes.
 
 No sender waits long enough to pass, so every decision of the cluster is a deferral, with another status than
 one by `on_unavailable`.

@@ -23,7 +23,7 @@ from tests.e2e.site import KEYS, Site, bare
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
-PAGE = ROOT / "docs" / "cluster" / "roster.md"
+PAGE = ROOT / "docs" / "cluster" / "ansible.md"
 FOLDER = "/root/play"
 MAIN_CF = """
 compatibility_level = 3.6
@@ -55,9 +55,9 @@ def package(tmp_path: Path) -> Path:
 
 def documented() -> tuple[Path, str, str]:
     """The play that the manual links to, and its commands that make the secret and run the play."""
-    section = PAGE.read_text().partition("## With Ansible")[2]
-    (link,) = re.findall(r"\]\((\S+\.yml)\)", section)
-    secret, play = section.split("```")[1].removeprefix("sh").strip().splitlines()
+    page = PAGE.read_text()
+    (link,) = re.findall(r"\]\((\S+\.yml)\)", page)
+    secret, play = page.split("```")[1].removeprefix("sh").strip().splitlines()
     return PAGE.parent / link, secret, play
 
 
