@@ -1,4 +1,4 @@
-"""Every promise in docs/background/guarantees.md has a row in tests/GUARANTEES.md, whose tests and commands exist."""
+"""Every promise of the manual has a section in tests/GUARANTEES.md, whose tests and commands exist."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from tests.simulation.profiles import PROFILES
 from tests.simulation.simulation import LIGHT
 from tests.support import checkout
 
-PROMISES = checkout.ROOT / "docs" / "background" / "guarantees.md"
+PAGES = [checkout.ROOT / "docs" / "background" / name for name in ("guarantees.md", "security.md")]
+"""Each third-level heading of these pages is a promise."""
 PROOFS = checkout.ROOT / "tests" / "GUARANTEES.md"
-UNCHECKED = "not checked: "
-"""Instead of a command, where nothing is promised."""
+UNCHECKED = "Not checked: "
+"""A section in which nothing is promised says this instead of naming a test."""
 
 
 def commands(text: str) -> list[str]:
     """The tests and the commands of `./run` that a text has in backticks."""
-    return [each for each in re.findall(r"`([^`]+)`", text) if re.match(r"tests/|\./run ", each)]
+    return [each for each in re.findall(r"`([^`\n]+)`", text) if re.match(r"tests/|\./run ", each)]
 
 
-def rows(text: str) -> list[str]:
-    """The first cells of all tables that begin with a claim; headings and rules are none."""
-    lines = text.splitlines()
-    return [line.split(" | ")[0].strip("| ") for line in lines if line.startswith("| ") and not line[2].isdigit()]
+def sections(text: str) -> list[tuple[str, str]]:
+    """Each third-level heading, with the text that follows it up to the next heading."""
+    return re.findall(r"^### ([^\n]+)\n(.*?)(?=^#+ |\Z)", text, re.MULTILINE | re.DOTALL)
 
 
 @cache
@@ -67,17 +67,9 @@ def made_up(command: str) -> Iterator[str]:
             yield f"--profile {values['--profile']}"
 
 
-def unchecked(text: str) -> Iterator[str]:
-    """Rows of tables with the column "checked by" that name no command there and do not say that there is none."""
-    checking = False
-    for line in text.splitlines():
-        cells = [cell.strip() for cell in line.strip("|").split(" | ")]
-        if not line.startswith("|"):
-            checking = False
-        elif cells[-1] == "checked by":
-            checking = True
-        elif checking and not line.startswith("|---") and not commands(cells[-1]) and UNCHECKED not in cells[-1]:
-            yield cells[0]
+def unchecked(text: str) -> list[str]:
+    """The headings of the sections that name no test or command, and do not say that there is none."""
+    return [heading for heading, body in sections(text) if not commands(body) and UNCHECKED not in body]
 
 
 def test_every_command_exists() -> None:
@@ -86,12 +78,13 @@ def test_every_command_exists() -> None:
     assert [what for command in found for what in made_up(command)] == []
 
 
-def test_every_promise_has_a_row_that_names_what_checks_it() -> None:
+def test_every_promise_has_a_section_that_names_what_checks_it() -> None:
     proofs = PROOFS.read_text()
-    promised = rows(PROMISES.read_text())
-    assert len(promised) > 40
-    assert sorted(set(promised) - set(rows(proofs)) - {"voters"}) == []
-    assert list(unchecked(proofs)) == []
+    promised = [heading for page in PAGES for heading, _ in sections(page.read_text())]
+    of_the_manual, _ = proofs.split("\n## Members and certificates\n")
+    assert len(promised) > 60
+    assert [heading for heading, _ in sections(of_the_manual)] == promised
+    assert unchecked(proofs) == []
 
 
 @pytest.mark.parametrize(
@@ -110,6 +103,5 @@ def test_a_command_that_is_made_up_is_noticed(command: str) -> None:
 
 
 def test_a_claim_without_a_command_is_noticed() -> None:
-    table = "| a | checked by |\n|---|---|\n| claim | `./run test` |\n| wish | |\n| hope | not checked: none |\n"
-    assert list(unchecked(table)) == ["wish"]
-    assert list(unchecked("| a | b |\n|---|---|\n| wish | |\n")) == []
+    text = "### Claim\n\n* `./run test`\n\n### Hope\n\nNot checked: none.\n\n### Wish\n\n## Other\n\n`./run test`\n"
+    assert unchecked(text) == ["Wish"]

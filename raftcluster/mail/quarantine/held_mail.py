@@ -45,7 +45,7 @@ QUARANTINE_CAPTURE_SECONDS: Final = 10.0
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
-"""With a fixed key the seal is a checksum."""
+"""This key is public, so the seal only detects damage. It neither prevents forgery nor encrypts anything."""
 HELO: Final = "quarantine.raftcluster.invalid"
 """The name under which released mail is sent, and by which it is recognized if it comes back."""
 _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]")

@@ -41,7 +41,7 @@ def _copies(extension: Any, *, id: str) -> Value:
 
 
 class RemoteQuarantine(ApiPart):
-    """`Node.quarantine` in another process. The node encrypts, and keeps the key."""
+    """`Node.quarantine` in another process. The node seals the envelopes, and keeps the key for that."""
 
     list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
     search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
