@@ -139,6 +139,7 @@ nav:
       - reference/settings.md
       - reference/alarms.md
       - reference/events.md
+      - reference/mail-log.md
       - reference/exit-codes.md
       - reference/data-directory.md
       - reference/limits.md

@@ -48,7 +48,7 @@ class Client(CoreClient):
     def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Value]:
         """Return the mail logs of all members, merged by time, as an iteration over batches.
 
-        Each batch is a dict. Its `entries` are pairs of a node's name and a dict as in docs/mail/mail-log.md. Its
+        Each batch is a dict. Its `entries` are pairs of a node's name and a dict as in docs/reference/mail-log.md. Its
         `notices` are pairs of a node's name and the reason why that node does not answer; the reason is empty once it
         answers again.
 

@@ -39,7 +39,7 @@ class MailLogEntry(NamedTuple):
     time: float
     """Seconds since the epoch, by this node's clock."""
     action: str
-    """The decision, see below."""
+    """What was done with the mail, such as `Rejected`, `Passed` or `Held`."""
     client: str = ""
     """The address of the SMTP client."""
     helo: str = ""
@@ -51,22 +51,19 @@ class MailLogEntry(NamedTuple):
     seconds_left: int = 0
     """Seconds until the mail passes."""
     reason: str = ""
-    """`new`, `early`, `waited`, `known`, `inherited`,
-    `client`, `sender`, `correspondent`, `authenticated`, `opted-out`, `not-opted-in`, `allowed`, `role`,
-    `provider`, `unsuspicious`, `spf`, or the code of the
-    error that kept the cluster from deciding."""
+    """The reason for the action, such as `new` or `known`. With `Held`, it is the id of the held message."""
     category: str = GREYLISTING
-    """The protection that decided; `greylisting`, or a name given by an embedding product."""
+    """What wrote the entry: `greylisting`, `quarantine`, `log`, or a name that a program has given."""
     source: str = "api"
-    """The caller: `policy` (Postfix), `worker`, `api`, or an embedding product."""
+    """The caller: `policy` (Postfix), `lmtp` (the quarantine), `worker`, `api`, or a name given by a program."""
     client_name: str = ""
     """The verified host name of the client."""
     instance: str = ""
     """The SMTP transaction, as Postfix numbers it."""
     message_id: str = ""
-    """The Message-ID. Only embedding products know it: Postfix asks before the message arrives."""
+    """The Message-ID. Greylisting entries lack it, because Postfix asks before the message arrives."""
     subject: str = ""
-    """The subject, likewise."""
+    """The subject. Greylisting entries lack it, too."""
     degraded: bool = False
     """True if the cluster did not decide in time."""
     lost: int = 0

@@ -24,9 +24,9 @@ class MailLogSettings:
     enabled: bool = True
     """Write the mail log."""
     file_bytes: int = 16 * limits.MIB
-    """Bytes after which a new file is started; so it is after a day."""
+    """The size in bytes at which the next file is started. A file is also ended after a day."""
     keep_bytes: int = 256 * limits.MIB
-    """Bytes of all files together, before the oldest is deleted. At least twice `file_bytes`."""
+    """The size in bytes of all files at which the oldest is deleted. It must be at least twice `file_bytes`."""
     keep_days: int = 30
     """Days after which an entry is deleted, with the rest of its file."""
     export: str = ""
@@ -42,7 +42,7 @@ class MailLogSettings:
     export_name: str = ""
     """For `tls`: the name in the receiver's certificate, if it is not HOST."""
     export_format: str = "cef"
-    """`cef`, or `postgrey` for [programs that read its log](report.md#programs-that-read-postgreys-log)."""
+    """`cef`, or `postgrey` for [programs that read its log](../mail/report.md#programs-that-read-postgreys-log)."""
 
     def __post_init__(self) -> None:
         for field in fields(self):
@@ -110,4 +110,4 @@ def parse_receiver(export: str) -> tuple[str, tuple[str, int]]:
 
 
 def _rejected(name: str, what: str) -> Rejected:
-    return Rejected(f"{name} {what}", subject=PREFIX + name, remedy="see docs/mail/mail-log.md")
+    return Rejected(f"{name} {what}", subject=PREFIX + name, remedy="see docs/reference/mail-log.md")
