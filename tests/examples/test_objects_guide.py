@@ -1,4 +1,8 @@
-"""docs/python/tutorial.md: every program runs as it is printed, and does what the page says."""
+"""The programs of docs/python/tutorial.md and of the pages on objects run as printed, and do what the pages say.
+
+tests/e2e/test_python_tutorial.py runs the tutorial's installation and its three hosts, and test_queue_guide.py runs the
+page on queues.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,8 @@ import asyncio
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -14,24 +19,73 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.objects import Replicated
+from raftcluster.objects import Queue, named
 from raftcluster.testing import Cluster
-from tests.support.checkout import ROOT
+from tests.objects.hosts import ObjectHost
+from tests.support import python_pages
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
+from tests.support.python_pages import DIALOGUE, HOST, IN_TERMINALS, LIMITS, MAKE_SECRET, PYTEST, SERVE, STATUS, TEST
 from tests.support.terminals import Terminals
 
-PAGE = (ROOT / "docs" / "python" / "tutorial.md").read_text()
-LIMITS, TEST, HOST, *SNIPPETS = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 SECONDS = 60.0
+
+Load = Callable[[str], ModuleType]
+
+
+def run(source: str, module: ModuleType) -> None:
+    exec(compile(source, module.__name__, "exec", dont_inherit=True), vars(module))  # noqa: S102 - it is ours
+
+
+@pytest.fixture
+def limits(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """The tutorial's `limits.py`, which the other pages can import."""
+    module = ModuleType("limits")
+    monkeypatch.setitem(sys.modules, "limits", module)
+    run(LIMITS, module)
+    return module
+
+
+@pytest.fixture
+def load(limits: ModuleType, monkeypatch: pytest.MonkeyPatch) -> Load:
+    """Return a function that runs those blocks of a page that need no node, in a module of the page's own."""
+
+    def load_page(name: str) -> ModuleType:
+        page = ModuleType(f"page {name}")
+        monkeypatch.setitem(sys.modules, page.__name__, page)
+        for source in python_pages.blocks(name):
+            if not needs_node(source):
+                run(source, page)
+        return page
+
+    return load_page
+
+
+def needs_node(source: str) -> bool:
+    return "(node)" in source or "node.lease" in source
+
+
+def finish(page: ModuleType, node: Any) -> None:
+    """Run the remaining blocks of a loaded page with this node."""
+    page.node = node
+    for source in filter(needs_node, python_pages.blocks(page.__name__.removeprefix("page "))):
+        run(source, page)
+
+
+@pytest.fixture
+def start(real_nodes: None) -> Iterator[Callable[..., Cluster]]:
+    """Return a function that starts one real node. Classes without a file cannot be replayed in another process."""
+    with ExitStack() as stack:
+        yield lambda *machines: stack.enter_context(Cluster(1, *machines, mail=False, replay=False))
 
 
 def test_the_test_passes(tmp_path: Path) -> None:
     (tmp_path / "limits.py").write_text(LIMITS)
     (tmp_path / "test_limits.py").write_text(TEST)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "test_limits.py"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    done = subprocess.run(["sh", "-c", PYTEST], cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "1 passed" in done.stdout
 
 
 def ask(terminal: Child, line: str) -> str:
@@ -39,104 +93,145 @@ def ask(terminal: Child, line: str) -> str:
     return terminal.line(SECONDS)
 
 
-def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_path: Path) -> None:
+def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_path: Path, limits: ModuleType) -> None:
     host = HOST
     for number, port in enumerate(free_ports(3), start=1):
         host = host.replace(f":977{number}", f":{port}")
     (tmp_path / "host.py").write_text(host)
     (tmp_path / "limits.py").write_text(LIMITS)
-    [make_secret] = re.findall(r"Make the secret once, with `(.*?)`", PAGE)
-    subprocess.run(["sh", "-c", make_secret], cwd=tmp_path, check=True)
-    rows = re.findall(r"^\| \d \| `(.*?)` \| `(.*?)` \| `(.*?)` \|$", PAGE, re.MULTILINE)
-    assert len(rows) == 3
-    [status] = re.findall(r"`(\S+ -C mx1 status)`", PAGE)
-    [serve] = re.findall(r"^\S+ -C mx3 serve .*", PAGE, re.MULTILINE)
+    subprocess.run(["sh", "-c", MAKE_SECRET], cwd=tmp_path, check=True)
 
     with Terminals(tmp_path) as terminals:
-        first, second, third = hosts = [terminals.start(command) for command, _, _ in rows]
+        first, second, third = hosts = [terminals.start(command) for command in IN_TERMINALS]
         assert [each.line(SECONDS) for each in hosts] == ["ready"] * 3
-        for terminal, (_, typed, answer) in zip(hosts, rows, strict=True):
+        for terminal, (typed, answer) in zip(hosts, DIALOGUE, strict=True):
             assert ask(terminal, typed) == answer
         eventually(lambda: len(raftcluster.Client(tmp_path / "mx1/control.sock").status()["voters"]) == 3)
-        assert "mx3" in terminals.run(status).stdout
+        assert "mx3" in terminals.run(STATUS).stdout
 
         first.kill()
         assert ask(second, "anna 4") == "6"
-        first = terminals.start(rows[0][0])
+        first = terminals.start(IN_TERMINALS[0])
         assert first.line(SECONDS) == "ready"
         assert ask(first, "anna 1") == "5"
 
-        third.kill()
-        terminals.start(serve)
+        third.process.stdin.close()  # This is Ctrl-D.
+        assert third.process.wait(SECONDS) == 0
+        terminals.start(SERVE)
         with raftcluster.Worker(tmp_path / "mx3/workers.sock") as worker:
-            guide: dict[str, Any] = {}
-            exec(compile(LIMITS, "limits.py", "exec", dont_inherit=True), guide)  # noqa: S102 - it is ours
-            assert guide["Limits"](worker, deadline=SECONDS).take("anna", 2) == 3
+            assert limits.Limits(worker, deadline=SECONDS).take("anna", 2) == 3
         assert ask(first, "anna 0") == "3"
 
 
-def test_the_fixture_is_called_as_the_page_says(raft_cluster: Callable[..., Cluster]) -> None:
-    names: dict[str, Any] = {"raft_cluster": raft_cluster}
-    [line] = re.findall(r"`(cluster = raft_cluster.*?)`", PAGE)
-    exec(compile(f"{LIMITS}\n{line}", "docs/python/tutorial.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
-    assert names["Limits"](names["cluster"][2], deadline=SECONDS).take("anna", 60) == 40
+def test_the_fixture_is_called_as_the_tutorial_says(raft_cluster: Callable[..., Cluster]) -> None:
+    page = ModuleType("tutorial")
+    page.raft_cluster = raft_cluster
+    [line] = re.findall(r"`(cluster = raft_cluster.*?)`", python_pages.text("tutorial"))
+    run(f"{LIMITS}\n{line}", page)
+    assert page.Limits(page.cluster[2], deadline=SECONDS).take("anna", 60) == 40
 
 
-@pytest.mark.usefixtures("real_nodes")
-def test_the_snippets_run_from_top_to_bottom(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_the_ready_made_objects(load: Load, start: Callable[..., Cluster]) -> None:
+    page = load("ready-made")
+    node = start(page.Users, page.Blocked, page.Visits, page.Recipients, page.Jobs, page.Errors)[0]
+    finish(page, node)
+    assert page.quota == 100
+    assert page.first == "192.0.2.1"
+    assert list(page.blocked) == ["192.0.2.2", "192.0.2.7"]
+    assert page.count == 1
+    assert page.visits.get("/about") == 1000
+    assert page.left == 97
+    assert page.job == "scan"
+    assert len(page.jobs) == 0
+    assert len(page.Errors(node)) == 0
+
+
+def test_the_table_of_mailboxes(load: Load) -> None:
+    page = load("tables")
+    mailboxes = page.Mailboxes(ObjectHost(page.Mailboxes))
+    assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
+    assert mailboxes.total("anna") == 7
+    assert mailboxes.total("ann") == 0
+
+
+def test_the_index(load: Load) -> None:
+    page = load("tables")
+    orders = page.Orders(ObjectHost(page.Orders))
+    for order, customer in ((1, "anna"), (2, "ann"), (3, "anna"), (4, "anna"), (3, "ben")):
+        orders.put(order, customer)
+    orders.delete(4)
+    assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
+
+
+def test_the_list(load: Load) -> None:
+    page = load("tables")
+    journal = page.Journal(ObjectHost(page.Journal))
+    for line in "abc":
+        journal.append(line)
+    assert journal.pop() == "c"
+    journal.append("d")
+    assert list(journal.lines.values(start=1)) == ["b", "d"]
+
+
+def test_a_seat_and_a_repeated_call_count_once(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+    page = load("commands")
+    node = start(page.Seats, limits.Limits)[0]
+    seats = page.Seats(node)
+    seats.book(7, "anna")
+    with pytest.raises(raftcluster.Rejected, match="seat 7 is taken"):
+        seats.book(7, "ben")
+    assert seats.free([6, 7, 8]) == [6, 8]
+
+    finish(page, node)
+    assert page.left == 90
+    with raftcluster.once(page.request):
+        assert limits.Limits(node).take("ben", 70) == 90
+    assert limits.Limits(node).sent["ben"] == 10
+
+
+def test_the_batch(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+    page = load("batches")
+    finish(page, start(limits.Limits)[0])
+    assert page.outcomes == [40, *page.refused, 95]
+    assert [type(each) for each in page.refused] == [limits.OverLimit]
+
+
+def test_the_tasks_and_the_watch(
+    load: Load, limits: ModuleType, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setitem(sys.modules, "guide", guide := ModuleType("guide"))
-    names: dict[str, Any] = vars(guide)
-    names["raftcluster"] = raftcluster
+    page = load("asyncio")
+    kind = named(Queue[str], "jobs")
+    node = start(limits.Limits, kind)[0]
+    finish(page, node)
+    assert capsys.readouterr().out == "carla 1 False\n"
+    assert asyncio.run(page.handle("dora")) == 1
 
-    def run(source: str) -> None:
-        exec(compile(source, "docs/python/tutorial.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+    jobs = kind(node)
+    jobs.put("scan")
 
-    for source in (LIMITS, *SNIPPETS):
-        if "(node)" not in source:
-            run(source)
-    objects = [each for each in names.values() if isinstance(each, type) and issubclass(each, Replicated)]
-    others = [each for each in objects if each.__module__ == "guide" and not each.__name__.startswith("Limits")]
-    others = [each for each in others if each.schema == 1]
-    with Cluster(1, names["Limits"], *others) as cluster:
-        node = names["node"] = cluster[0]
-        for source in SNIPPETS:
-            if "(node)" in source:
-                run(source)
-        assert names["Users"](node)["anna"] == names["User"]("Anna", 100)
-        assert "192.0.2.7" in names["Blocked"](node) and names["Visits"](node).get("/") == 1
-        assert names["first"] == "192.0.2.1"
-        assert names["Visits"](node).get("/about") == 1000
-        assert names["delivery"].item == "scan" and names["jobs"].get(wait=0) is None
-        assert names["left"] == 90 and names["Limits"](node).sent["ben"] == 10
-        assert names["outcomes"] == [40, *names["refused"], 95]
-        assert [type(each) for each in names["refused"]] == [names["OverLimit"]]
-        assert asyncio.run(names["handle"]("dora")) == 1
-        assert capsys.readouterr().out == "carla 1 False\n"
-        mailboxes = names["Mailboxes"](node)
-        assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
-        assert (mailboxes.total("anna"), mailboxes.total("ann")) == (7, 0)
-        assert len(names["Errors"](node)) == 0
+    async def scan_one() -> None:
+        task = asyncio.create_task(page.scan_all(jobs))
+        await asyncio.to_thread(eventually, lambda: len(jobs) == 0)
+        task.cancel()
 
-        orders = names["Orders"](node)
-        for order, customer in ((1, "anna"), (2, "ann"), (3, "anna"), (4, "anna"), (3, "ben")):
-            orders.put(order, customer)
-        orders.delete(4)
-        assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
+    asyncio.run(scan_one())
+    assert capsys.readouterr().out == "scan\n"
 
-        journal = names["Journal"](node)
-        for line in "abc":
-            journal.append(line)
-        assert journal.pop() == "c"
-        journal.append("d")
-        assert list(journal.lines.values(start=1)) == ["b", "d"]
 
-        cluster.stop(0)
-        changed = [raftcluster.Migration(old=names[name](), new=names[f"{name}2"]()) for name in ("Users", "Jobs")]
-        unchanged = [each for each in others if each.name not in ("users", "jobs")]
-        cluster.start(0, *names["machines"], *changed, *unchanged)
-        eventually(lambda: cluster[0].schemas()["limits"] == 2)
-        assert names["Limits2"](cluster[0]).take("ben", 5) == 85
-        assert names["Users2"](cluster[0])["anna"] == names["User2"](limit=100)
-        assert names["Limits2"](cluster[0]).sent["ben"] == names["Usage"](15, messages=2)
+def test_the_next_versions_read_the_old_rows(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+    old = load("ready-made")
+    page = load("changing-a-class")
+    cluster = start(limits.Limits, old.Users, old.Jobs)
+    limits.Limits(cluster[0]).take("ben", 10)
+    old.Users(cluster[0])["anna"] = old.User("Anna", quota=7)
+    old.Jobs(cluster[0]).put("scan")
+
+    cluster.stop(0)
+    users = raftcluster.Migration(old=old.Users(), new=page.Users2())
+    jobs = raftcluster.Migration(old=old.Jobs(), new=page.Jobs2())
+    node = cluster.start(0, *page.machines, users, jobs)
+    eventually(lambda: all(node.schemas()[name] == 2 for name in ("limits", "users", "jobs")))
+    assert page.Limits2(node).take("ben", 5) == 85
+    assert page.Limits2(node).sent["ben"] == page.Usage(15, messages=2)
+    assert page.Users2(node)["anna"] == page.User2(limit=7)
+    assert page.Jobs2(node).take().item == ["scan"]

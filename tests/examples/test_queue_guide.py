@@ -21,7 +21,7 @@ def run(source: str, names: dict[str, Any]) -> None:
 
 @pytest.fixture
 def guide() -> dict[str, Any]:
-    """Return the names of the page after its first two programs. Its worker does not wait for an item."""
+    """Return the names of the page after its first two programs. Its consumer does not wait for an item."""
     names: dict[str, Any] = {"__name__": __name__}
     run(WORKER.replace("wait=5", "wait=0"), names)
     names["node"] = ObjectHost(names["Scans"])
@@ -47,7 +47,7 @@ def test_a_broken_job_is_tried_twice_and_listed(guide: dict[str, Any], capsys: p
     assert len(guide["scans"]) == 0
 
 
-def test_the_job_of_dead_workers_is_retried(guide: dict[str, Any]) -> None:
+def test_the_job_of_dead_consumers_is_retried(guide: dict[str, Any]) -> None:
     scans = guide["scans"]
     scans.acknowledge(scans.take().id)
     for _ in range(2):

@@ -154,7 +154,8 @@ def test_every_verb_of_run_leads_somewhere() -> None:
     """`./run` names scripts and modules; none of them may be missing."""
     script = (checkout.ROOT / "run").read_text()
     modules = set(re.findall(r"in_venv -m ((?:tests|benchmarks)[\w.]*)", script))
-    paths = {f"{name.replace('.', '/')}/__main__.py" for name in modules}
+    stems = {name.replace(".", "/") for name in modules}
+    paths = {f"{stem}/__main__.py" if (checkout.ROOT / stem).is_dir() else f"{stem}.py" for stem in stems}
     paths |= set(re.findall(r"(?:in_venv|sh) ((?:examples|tests)/[\w/.]+)", script))
     assert len(paths) >= 4
     assert sorted(paths - {str(path) for path in checkout.files()}) == []

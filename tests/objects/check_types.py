@@ -1,4 +1,4 @@
-"""Check that mypy --strict and pyright accept the code of docs/python/tutorial.md, and find every mistake in `mistakes.py`.
+"""Check that mypy --strict and pyright accept the manual's code on objects, and find every mistake in `mistakes.py`.
 
 This is a part of `./run types`.
 """
@@ -7,31 +7,31 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
-FILE_NAME = re.compile(r"^`(\w+\.py)`", re.MULTILINE)
-"""A paragraph that begins so announces a whole file. The other blocks continue each other."""
-PRELUDE = """import raftcluster
-from limits import Limits, OverLimit
+from tests.support import python_pages
+from tests.support.checkout import ROOT
 
-node = raftcluster.Node.open("mx1")
+PRELUDE = """from raftcluster import Node as _Node
+
+node = _Node.open("mx1")
 """
+"""A page must import everything that it uses, except `node`."""
 
 
 def guide() -> dict[str, str]:
-    """The guide's code by the names of its files."""
-    files = {"guide.py": PRELUDE}
-    for before, code in re.findall(
-        r"(.*?)```python\n(.*?)```", (ROOT / "docs/python/tutorial.md").read_text(), re.DOTALL
-    ):
-        name = (FILE_NAME.findall(before) or ["guide.py"])[-1]
-        files[name] = files.get(name, "") + code
+    """Return the tutorial's files, and one file with the code of each other page, by their names."""
+    files = {
+        "limits.py": python_pages.LIMITS,
+        "test_limits.py": python_pages.TEST,
+        "host.py": python_pages.HOST + python_pages.PEERS,
+    }
+    for page in python_pages.PAGES:
+        files[f"page_{page.replace('-', '_')}.py"] = PRELUDE + "".join(python_pages.blocks(page))
     return files
 
 

@@ -1,0 +1,32 @@
+"""The programs and commands that are printed on the pages about replicated objects, in docs/python/."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+
+from tests.support.checkout import ROOT
+
+PAGES = ("ready-made", "queue", "tables", "commands", "batches", "asyncio", "changing-a-class")
+"""The pages whose programs continue each other. They may import the tutorial's `limits.py`, and use an open `node`."""
+
+
+def text(page: str) -> str:
+    """Return the Markdown of a page, whose name is given without `.md`."""
+    return (ROOT / "docs" / "python" / f"{page}.md").read_text()
+
+
+def blocks(page: str, language: str = "python") -> list[str]:
+    """Return the page's blocks of code in this language, including those that are nested in a list."""
+    found = re.findall(r"^ *```(\w*)\n(.*?)^ *```", text(page), re.MULTILINE | re.DOTALL)
+    return [textwrap.dedent(code) for kind, code in found if kind == language]
+
+
+# The tutorial's three files, and the line that replaces one of `host.py` on real hosts.
+LIMITS, TEST, HOST, PEERS = blocks("tutorial")
+# The tutorial's commands: those of one terminal, and those that have a prompt for each of three.
+INSTALL, PYTEST, MAKE_SECRET, STATUS, SERVE = blocks("tutorial", "sh")
+IN_TERMINALS, ON_HOSTS = (re.findall(r"[$#] (.*)", each) for each in blocks("tutorial", ""))
+
+DIALOGUE = re.findall(r"^\| \d \| `(.*?)` \| `(.*?)` \|$", text("tutorial"), re.MULTILINE)
+"""What the reader of the tutorial types into each of the three processes, and what that process prints."""
