@@ -105,6 +105,7 @@ nav:
           - cluster/backup.md
           - cluster/upgrade.md
       - Repair or end it:
+          - cluster/troubleshooting.md
           - cluster/repair.md
           - cluster/recover.md
           - cluster/destroy.md

@@ -19,6 +19,7 @@ from tests.support import checkout
 from tests.support.helpers import eventually
 from tests.support.name_server import NameServer
 
+PAGE = (checkout.ROOT / "docs/mail/exim.md").read_text()
 CACHE = Path("/var/cache/raftcluster-tests/exim")
 USER = 64_025
 BOX, COLLEAGUE = "box@site.test", "colleague@site.test"
@@ -60,8 +61,7 @@ def unpacked() -> Path:
 @contextmanager
 def exim(hosts: Hosts, log: Path) -> Iterator[Path]:
     """Run it on the first host, which alone knows its user. Yields the folder of its queue."""
-    page = (checkout.ROOT / "docs/mail/greylisting.md").read_text()
-    (recipe,) = re.findall(r"(?s)\n## Exim\n.*?```\n(.*?)```", page)
+    (recipe,) = re.findall(r"(?s)\n## Add the recipe\n.*?```\n(.*?)```", PAGE)
     for name, rest in ("passwd", f"{USER}::/:/bin/false"), ("group", ""):
         entries = f"Debian-exim:x:{USER}:{rest}\n{Path('/etc', name).read_text()}"
         Path("/etc/netns", hosts.namespace(1), name).write_text(entries)
@@ -95,6 +95,7 @@ def test_the_recipe_greylists(hosts: Hosts, names: NameServer, tmp_path: Path, m
 
     monkeypatch.setattr(smtplib, "_MAXLINE", 65_536)  # Exim repeats the HELO.
     accepted, deferred = "250 Accepted", "451 4.2.0 Greylisted, retry in 180 s"
+    assert f"<** {deferred}\n" in PAGE, "the page shows the reply that Exim gives"
     names.add("1.2.0.127.in-addr.arpa", "PTR", "mx.far.test.")
     names.add("mx.far.test", "A", "127.0.2.1")
     node = RaftNode(hosts, 1, tmp_path)
