@@ -34,7 +34,7 @@ app_option = click.option(
     metavar="MODULE:NAME",
     envvar="RAFTCLUSTER_APP",
     show_envvar=True,
-    help="A program's own replicated classes and extensions. MODULE is an installed module, or the path of a .py file.",
+    help="Load your program's replicated classes and extensions. MODULE is an installed module or a .py file.",
 )
 
 

@@ -56,16 +56,21 @@ def backup() -> None:
 
 @backup.command()
 @file_argument
-@click.option("--local", is_flag=True, help="Write what this node has applied. Works without a quorum.")
+@click.option(
+    "--local",
+    is_flag=True,
+    help="Back up this node's copy of the data, which may be out of date. Works without a quorum.",
+)
 @click.option("--with-mail", is_flag=True, help="Include the held messages. Those that this host lacks are fetched.")
 def write(file: Path, local: bool, with_mail: bool) -> None:
     """Write the replicated state to the new FILE.
 
-    FILE may be - for standard output. The cluster runs on meanwhile. The file holds all replicated data, such as the
-    configuration, the greylist and the members, but no private keys. Only its owner can read it.
+    FILE may be - for standard output. The cluster keeps working during the backup. The file holds all replicated data,
+    such as the configuration, the greylist and the members, but no private keys. It is not encrypted, and only its
+    owner can read it.
 
-    Of held mail it has only the envelopes, unless --with-mail is given. If a message can then be had from no host, the
-    file is written without it, and the exit code is 19.
+    The file has only the envelopes of held mail, unless you give --with-mail. If no host can supply one of the
+    messages, the file is written without that message, and the exit code is 19.
     """
     if str(file) != "-":
         found = control().backup(file.absolute(), local=local, with_mail=with_mail)
@@ -137,9 +142,9 @@ def _stored(file: Path) -> Iterator[Path]:
 @backup.command()
 @file_argument
 def verify(file: Path) -> None:
-    """Check the backup FILE and show its content. It needs no node; - is standard input.
+    """Check the backup FILE and show its content. No node has to be running. FILE may be - for standard input.
 
-    The exit code is 19 if the file was written --with-mail, but lacks some held messages.
+    The exit code is 19 if the file was written with --with-mail, but lacks some held messages.
     """
     with _stored(file) as stored:
         summary = raftcluster.backup.verify(stored)
@@ -202,8 +207,8 @@ def _show_summary(found: dict[str, Any]) -> None:
 def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, reason: str) -> None:
     """Create a cluster with the state in the backup FILE.
 
-    FILE may be - for standard input. This host is its only node; start it with `raftcluster serve`. The
-    cluster has a new id and new certificates: the other hosts have to join it.
+    FILE may be - for standard input. This host becomes the only member. Start its node with `raftcluster serve`. The
+    cluster has a new id and new certificates, so the other hosts have to join it.
 
     Without --node, this host keeps the name that it has among the members in the backup.
     """
@@ -234,14 +239,17 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
 @click.command(cls=Command)
 @click.option("--preview", "is_preview", is_flag=True, help="Show what would be kept and lost, and change nothing.")
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
-@click.option("--force", is_flag=True, help="Recover although a majority is up. This leaves two clusters.")
+@click.option(
+    "--force", is_flag=True, help="Recover even if a majority is running. You then have two separate clusters."
+)
 @app_option
 @reason_option
 def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None, reason: str) -> None:
     """Make this node a new cluster after the loss of a majority.
 
-    The node must be stopped, and the majority of the voters lost for good. Compare `recover --preview` on all
-    survivors first. They have to join the new cluster.
+    Use this command only if a majority of the voters is lost for good. First stop the node on each surviving host, and
+    compare what `recover --preview` prints there. Then recover one of them. The other survivors have to join the new
+    cluster.
     """
     program = load_app(app, "machines", "extensions", "features")
     if is_preview or (confirm is None and not output.is_json()):

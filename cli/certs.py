@@ -45,7 +45,9 @@ def show() -> None:
 
 
 @certs.command()
-@click.option("--abort", is_flag=True, help="Cancel the rotation under way, unless its certificates are issued.")
+@click.option(
+    "--abort", is_flag=True, help="Cancel the running renewal, unless its certificates have already been issued."
+)
 @click.option(
     "--exclude", multiple=True, metavar="NAME", help="Do not wait for this member, which is down. Repeatable."
 )
@@ -54,7 +56,7 @@ def show() -> None:
 def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) -> None:
     """Renew the root certificate and the keys of all nodes.
 
-    The cluster runs on meanwhile.
+    The cluster keeps working during the renewal.
     """
     if abort:
         number = control().certs.abort(reason=reason, author=author())
@@ -103,7 +105,11 @@ def verify() -> None:
 @click.option("--no-mail", is_flag=True, help="Required if the cluster was created with `init --no-mail`.")
 @realm_option
 def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, realm: str | None) -> None:
-    """Join by files, step 1: write this new host's request to FILE. Its key is created; copy FILE to a member."""
+    """Join by files, step 1: write this new host's request to FILE.
+
+    Use these steps if the new host cannot reach a member yet. The command also creates the host's private key, which
+    stays on this host. Copy FILE to a member, and run `certs export` there.
+    """
     made = raftcluster.request_certificate(
         data_directory(), file, mail=not no_mail, realm=realm, **load_app(app), **new
     )
@@ -119,7 +125,10 @@ def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, rea
 @observer_option
 @reason_option
 def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
-    """Join by files, step 2: on a member, admit the host. Its certificates are written to DIR; copy DIR to the host."""
+    """Join by files, step 2: on a member, admit the host.
+
+    The command writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
+    """
     content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
     bundle = control().certs.export(content, observer=observer, reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)

@@ -34,7 +34,7 @@ from raftcluster.status import MemberRow, NodeStatus
 
 realm_option = click.option(
     "--realm",
-    help="Trust realm, if it is not to be detected.",
+    help="Trust realm (Kerberos realm) of this host, instead of the detected one.",
     show_default="the one this host is enrolled in, or standalone",
 )
 
@@ -142,15 +142,19 @@ def init(
 @click.argument("address", type=Address())
 @app_option
 @node_options
-@click.option("--arbiter", is_flag=True, help="Only vote: run no policy server, and pass leadership on.")
+@click.option(
+    "--arbiter",
+    is_flag=True,
+    help="Join as an arbiter, which votes but runs no policy server and does not stay the leader.",
+)
 @realm_option
 @reason_option
 @if_needed_option
 def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) -> None:
-    """Join a cluster through its member at ADDRESS (HOST:PORT). Start the node with `raftcluster serve`.
+    """Join a cluster through its member at ADDRESS (HOST:PORT). Afterwards, start the node with `raftcluster serve`.
 
-    The token of `raftcluster invite` is read from standard input, or prompted for at a terminal. With --if-needed, a
-    node in the directory counts as joined, and no token is read.
+    The command reads the token of `raftcluster invite` from standard input, or prompts for it at a terminal. With
+    --if-needed, it reads no token and does nothing if the data directory already holds a node.
     """
     if if_needed and _reports_existing(new["node"]):
         return
@@ -162,17 +166,22 @@ def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) ->
 @click.command(cls=Command)
 @click.argument("address", type=Address(), required=False)
 @click.option(
-    "--invited", "has_token", is_flag=True, help="Read a token as `join` does, if this node's key is not accepted."
+    "--invited",
+    "has_token",
+    is_flag=True,
+    help="Read an invitation token, as `join` does. Use this if the members refuse this node's key.",
 )
-@click.option("--node", help="Present name of this node, if it was renamed and its data does not know.")
+@click.option("--node", help="Current name of this node, if it was renamed after its data was last written.")
 @app_option
 @reason_option
 def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, app: str | None, reason: str) -> None:
     """Set this node's data aside and join the cluster again.
 
-    For a stopped node that was rolled back, differs from the others or is damaged. It keeps its name, addresses, local
-    settings and logs. It asks the members that it knows, or the one at ADDRESS (HOST:PORT); they need a quorum
-    without it. If it was interrupted, run it again.
+    Use this command on a stopped node whose data is damaged, differs from that of the other members, or was put back to
+    an earlier state. The node keeps its name, addresses, local settings and logs.
+
+    The command asks the members that the node knows, or the member at ADDRESS (HOST:PORT). The other members must have
+    a quorum without this node. If the command is interrupted, run it again.
     """
     program = load_app(app)
     token = read_token() if has_token else None
@@ -203,9 +212,10 @@ def status(watch: bool) -> None:
 @click.argument("node", required=False)
 @reason_option
 def transfer(node: str | None, reason: str) -> None:
-    """Transfer leadership to another voter. NODE is a name or id; the default is the voter with the newest log.
+    """Transfer leadership to another voter.
 
-    For 15 minutes afterwards, the leadership is not moved to a nearer or a preferred member.
+    NODE is a name or a node id. Without NODE, the most up-to-date voter becomes the leader. For the next 15 minutes,
+    the cluster does not move the leadership to a nearer or a preferred member.
     """
     leader = control().transfer(node, reason=reason, author=author())
     name = next((each["name"] for each in control().members.list() if each["node_id"] == leader), leader)

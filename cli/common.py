@@ -202,7 +202,7 @@ if_needed_option = click.option(
     "--if-needed",
     is_flag=True,
     callback=_note_if_needed,
-    help='Do nothing, and succeed, if the result is already there. With --json, "changed" is true or false.',
+    help='If the change has already been made, do nothing and succeed. With --json, "changed" is true or false.',
 )
 invitation_options = options(
     click.option("--ttl", type=Duration(), default="1h", show_default=True, help="Time until the token expires."),

@@ -84,11 +84,12 @@ def config() -> None:
     "--node", metavar="NAME", type=plain_name, help="Show the value on the node NAME.", show_default="this node"
 )
 @click.option("--cluster", is_flag=True, help="Show the cluster's value, ignoring overrides of nodes.")
-@click.option("--raw", is_flag=True, help="Add no line end, so that `set --text --file` gets the same text.")
+@click.option("--raw", is_flag=True, help="Add no newline, so that `set --text --file` would store the same text.")
 def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
-    """Print the value of KEY, with a line end unless it has one.
+    """Print the value of KEY.
 
-    With --json its revision, author and reason are printed too. The exit code is 1 if the key is not set.
+    A newline is added unless the value ends with one. With --json, the revision, author and reason are printed too. The
+    exit code is 1 if the key is not set.
     """
     if key.startswith("local/"):
         found = {"key": key, "value": control().config.get(key)} if key in control().config.keys(key) else None
@@ -107,7 +108,9 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
 @click.argument("value", required=False)
 @click.option("--file", type=click.File("rb"), help="Read the value from FILE; - is standard input.")
 @click.option(
-    "--text", is_flag=True, help="Store the value as text even if it looks like JSON; UTF-8 keeps its line ends."
+    "--text",
+    is_flag=True,
+    help="Store the value as text, even if it looks like JSON. A UTF-8 file keeps its line endings.",
 )
 @click.option("--expect-revision", type=int, help="Set only if the key is still at this revision; 0 means not set.")
 @node_option
@@ -127,9 +130,11 @@ def set_(
 ) -> None:
     """Set KEY on every node to VALUE or to the content of a file.
 
-    JSON (5, true, "text", [1, 2]) is parsed; the rest is text. A value that begins as a JSON object or list and has a
-    mistake is refused. Files may be UTF-8, UTF-16 or Windows-1252. A value has at most 1 MiB, its file 4 MiB. For a key
-    that `config schema` shows as text or a switch, VALUE is read as that.
+    A value that is valid JSON, such as 5, true, "text" or [1, 2], is parsed as JSON. Any other value is stored as text,
+    except that a malformed JSON object or list is refused. If `config schema` lists the key as text or as a switch,
+    VALUE is read as that type.
+
+    A file may be in UTF-8, UTF-16 or Windows-1252. A value may have at most 1 MiB, and its file at most 4 MiB.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either VALUE or --file")
@@ -246,7 +251,10 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 @click.argument("moment", type=Moment())
 @prefix_argument
 def at(moment: float, prefix: str) -> None:
-    """Show the configuration as it was at MOMENT. It is a revision or a local time, PREFIX the beginning of keys."""
+    """Show the configuration as it was at MOMENT.
+
+    MOMENT is a revision or a local time. With PREFIX, only the keys that begin with PREFIX are shown.
+    """
     output.result(
         control().config.at(to_revision(moment), prefix),
         lambda found: output.table(
@@ -260,7 +268,10 @@ def at(moment: float, prefix: str) -> None:
 @click.argument("second", type=Moment(), required=False)
 @prefix_option
 def diff(first: float, second: float | None, prefix: str) -> None:
-    """Show the values that differ between two moments. Each is a revision or a local time; SECOND defaults to now."""
+    """Show the values that differ between two moments.
+
+    FIRST and SECOND are each a revision or a local time. Without SECOND, the command compares with the present.
+    """
     until = None if second is None else to_revision(second)
     output.result(
         control().config.diff(to_revision(first), until, prefix),
@@ -275,7 +286,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @prefix_option
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
-    """Restore the configuration as it was at MOMENT. It is a revision or a local time. All keys change at once."""
+    """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. All keys change at once."""
     revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
     if prefix and not revision and not control().config.keys(prefix):
         progress(f"warning: no key begins with {prefix} (see `config keys`; for a shared file use `files rollback`)")
@@ -287,10 +298,11 @@ def rollback(moment: float, prefix: str, reason: str) -> None:
 @config.command()
 @click.option("--offline", is_flag=True, help="Read the data directory of a stopped node.")
 def verify(offline: bool) -> None:
-    """Verify the hash chain over all changes. Its latest digest is printed.
+    """Check that the configuration's history is unaltered.
 
-    All nodes at the same revision have the same digest. A digest that you have noted proves later that nothing
-    before it was altered. If the chain is broken, the exit code is 14 and the first wrong revision is named.
+    The history is a chain of hashes. The command checks the chain and prints its latest digest, which is the same on
+    all nodes at the same revision. If you keep that digest elsewhere, you can prove later that nothing before it was
+    altered. If the chain is broken, the command names the first wrong revision, and the exit code is 14.
     """
     found = raftcluster.verify_config(data_directory())._asdict() if offline else control().config.verify()
     if found["bad"] is not None:
@@ -302,7 +314,7 @@ def verify(offline: bool) -> None:
 def applied() -> None:
     """Show the revision that each node's program has applied.
 
-    If it could not apply a newer one, its problem is shown.
+    If a program could not apply a newer revision of the configuration, the command shows why.
     """
     output.result(control().config.reports(), output.records("node", "revision", "time", "problem"))
 
@@ -325,7 +337,7 @@ def schema() -> None:
 @config.command()
 @prefix_argument
 def keys(prefix: str) -> None:
-    """List the keys that begin with PREFIX. Keys below local/ are this node's."""
+    """List the keys that begin with PREFIX. Keys below local/ exist only on this node."""
     output.result(
         control().config.keys(prefix), lambda found: click.echo("".join(f"{key}\n" for key in found), nl=False)
     )

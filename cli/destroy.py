@@ -34,7 +34,7 @@ SOFTWARE_SECONDS = 20.0
     "--tombstone",
     type=click.File("rb"),
     metavar="FILE",
-    help="Tear down only this node, which was away when its cluster was destroyed; FILE is the tombstone.",
+    help="Delete only this node, which was down when its cluster was destroyed. FILE is the tombstone.",
 )
 @reason_option
 def destroy(
@@ -47,9 +47,11 @@ def destroy(
 ) -> None:
     """Destroy the cluster and delete the data of all nodes.
 
-    Held mail and firewall rules are deleted too, and the program where `push` installed it. Shared tables stay, so that
-    mail keeps flowing. A majority signs a tombstone first. A member that is down gets it from another one when it
-    returns.
+    The command also deletes held mail and firewall rules, and uninstalls the program where `push` has installed it. It
+    leaves the shared tables in place, so that mail keeps flowing.
+
+    Before anything is deleted, a majority of the voters signs a proof of the destruction, the tombstone. A member that
+    is down deletes its data when it returns and gets the tombstone from another host.
     """
     if tombstone is not None:
         event_id = _bury(read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept"))

@@ -128,7 +128,11 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
             help="File of trusted host keys, used instead of the default ones.",
             show_default="the user's and the system's",
         ),
-        click.option("--realm", help="Trust realm of hosts that are not enrolled in one.", show_default="standalone"),
+        click.option(
+            "--realm",
+            help="Trust realm (Kerberos realm) to assume for hosts that are not enrolled in one.",
+            show_default="standalone",
+        ),
     )(collected)  # type: ignore[return-value]
 
 
@@ -140,8 +144,8 @@ def discover(
 ) -> None:
     """List hosts that could become nodes.
 
-    They are members of a failover cluster, VRRP peers, and targets of MX and SRV records. Nothing is changed.
-    Removed members are marked.
+    The command looks for the members of a failover cluster, for VRRP peers, and for the targets of MX and SRV records.
+    It marks hosts that were removed from this cluster. It changes nothing.
     """
     found = raftcluster.discover(providers=providers, domains=domains, nameservers=nameservers, tried=not no_reach)
     output.result(found.as_dict(), lambda _: _show_survey(found))
@@ -152,8 +156,10 @@ def discover(
 def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """List HOSTS with the problems that keep them from joining.
 
-    Each is HOST, HOST:PORT or USER@HOST:PORT; - reads them from standard input. Nothing is changed there. The exit
-    code is 16 if there are problems.
+    Despite its name, the command adds no host and changes nothing on HOSTS. To add hosts, use `push`.
+
+    Write each host as HOST, HOST:PORT or USER@HOST:PORT, or give - to read the hosts from standard input. The exit code
+    is 16 if there are problems.
     """
     checked = raftcluster.browse(wanted, **how)
     output.result(checked.as_dict(), lambda _: _show_checked(checked))
@@ -166,9 +172,10 @@ def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
 def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """Check whether HOSTS can become nodes.
 
-    There is one result per host and check, and a remedy for each failure. The checks cover names, SSH, privileges,
-    Python, disk, clock, firewall, and the cluster's port between all hosts in both directions, for which each host
-    listens on it briefly. Nothing is changed. The exit code is 16 if a check fails.
+    The command checks names, SSH, privileges, Python, disk, clock and firewall. It also checks that all hosts reach
+    each other at the cluster's port, on which each host listens briefly for that purpose. It changes nothing.
+
+    It prints one result for each host and check, and a remedy for each failure. The exit code is 16 if a check fails.
     """
     report = raftcluster.examine(wanted, **how)
     output.result(report.as_dict(), lambda _: _show_report(report))

@@ -27,14 +27,16 @@ _MEANINGS = {
     "left over": "delete it there when no program reads it",
 }
 
-node_option = click.option("--node", metavar="NAME", type=plain_name, help="The version that only the host NAME has.")
+node_option = click.option(
+    "--node", metavar="NAME", type=plain_name, help="Use the version of the file that only the host NAME gets."
+)
 force_option = click.option(
     "--force",
     is_flag=True,
-    help="Accept a file that is empty, has lost half its lines or keys, or has doubtful lines or secrets.",
+    help="Accept the file even if it is empty, lost half its lines or keys, or has doubtful lines or secrets.",
 )
 wait_option = click.option(
-    "--wait", type=Duration(), default="10s", show_default=True, help="Time limit for the hosts' results."
+    "--wait", type=Duration(), default="10s", show_default=True, help="Time to wait for the result of each host."
 )
 change_options = options(node_option, reason_option, wait_option)
 _show_files = output.records("name", "node", "compressed", "revision", "time", "author", "reason")
@@ -42,10 +44,11 @@ _show_files = output.records("name", "node", "compressed", "revision", "time", "
 
 @click.group(cls=Commands)
 def files() -> None:
-    """Keep the same tables on every mail host.
+    """Keep the same Postfix tables on every mail host.
 
-    Each node writes them to the folder of `serve --files`. The ending of a name says what is done there: .table is
-    indexed by postmap; .cidr, .pcre and .regexp are checked by it; .txt is only written.
+    Each node writes these shared tables to the folder that `serve --files` names. The ending of a table's name decides
+    what else the node does. It indexes a .table file with postmap, and checks .cidr, .pcre and .regexp files with
+    postmap. It only writes a .txt file.
     """
 
 
@@ -55,10 +58,12 @@ def files() -> None:
 @force_option
 @change_options
 def put(name: str, file: BinaryIO, **how: Any) -> None:
-    """Share the content of FILE as NAME. FILE may be - for standard input; each host's result is shown.
+    """Share the content of FILE as NAME.
 
-    The same content again changes nothing. The exit code is 1 if a host with a folder runs and has not written it,
-    or none has one.
+    FILE may be - for standard input. Sharing the same content again changes nothing.
+
+    The command shows the result of each host. The exit code is 1 if a running host has a folder for shared tables but
+    has not written the file, or if no host has such a folder.
     """
     _report(_results(name, _put(name, _read(name, file, force=how["force"]), how), how))
 
@@ -68,7 +73,10 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
 @force_option
 @change_options
 def edit(name: str, **how: Any) -> None:
-    """Change NAME in your editor. It is refused if the file was changed meanwhile; your text is then kept."""
+    """Change NAME in your editor.
+
+    If someone else changes the file while you edit it, your change is refused, and your text is kept.
+    """
     found = control().files.read(name, node=how["node"])
     is_new = how["node"] is not None and found["key"].startswith("files/")
     descriptor, path = tempfile.mkstemp(prefix="raftcluster-", suffix=f"-{name}")
@@ -110,7 +118,7 @@ def list_() -> None:
 @files.command()
 @click.argument("name")
 @node_option
-@click.option("--at", type=Moment(), help="The text at this revision or local time.")
+@click.option("--at", type=Moment(), help="Print the text as it was at this revision or local time.")
 def get(name: str, node: str | None, at: float | None) -> None:
     """Print the text of NAME."""
     found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
@@ -144,7 +152,10 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
 @click.argument("name")
 @change_options
 def remove(name: str, **how: Any) -> None:
-    """Stop sharing NAME. Its history remains, and so does the file on each host, where Postfix may still read it."""
+    """Stop sharing NAME.
+
+    The file's history is kept. The file also stays on each host, because Postfix may still read it.
+    """
     revision = control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
     _report(_results(name, {"revision": revision, "changed": True}, how), "removed")
 
@@ -153,7 +164,10 @@ def remove(name: str, **how: Any) -> None:
 @click.argument("name", default="")
 @click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of changes.")
 def log(name: str, limit: int) -> None:
-    """Show who has changed NAME, or any file, when and why. A removal has no size."""
+    """Show who has changed the shared files, when and why.
+
+    With NAME, only the changes of that file are shown. A change that is shown without a size is a removal.
+    """
     output.result(control().files.log(name, limit=limit), _show_files)
 
 
@@ -163,7 +177,10 @@ def log(name: str, limit: int) -> None:
 @reason_option
 @wait_option
 def rollback(moment: float, name: str, reason: str, wait: float) -> None:
-    """Restore NAME, or all files, as at MOMENT. It is a revision or a local time; each host's result is shown."""
+    """Restore NAME, or all files, as they were at MOMENT.
+
+    MOMENT is a revision or a local time. The command shows the result of each host.
+    """
     changes = [
         _results(each["name"], {"revision": each["revision"], "changed": True}, {"node": each["node"], "wait": wait})
         for each in control().files.rollback(to_revision(moment), name, reason=reason, author=author())

@@ -41,11 +41,11 @@ _REST_SECONDS = 0.15  # at most, between two pages of a list
 selection_options = options(
     click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),
     click.option("--sender", type=to_mailbox, metavar="TEXT", help="Envelope sender; '<>' is the null sender."),
-    click.option("--sender-domain", type=to_domain, metavar="TEXT", help="Domain, with its subdomains."),
+    click.option("--sender-domain", type=to_domain, metavar="TEXT", help="Only this domain and its subdomains."),
     click.option(
         "--recipient", type=to_mailbox, metavar="TEXT", help="Recipient, with or without an address extension."
     ),
-    click.option("--recipient-domain", type=to_domain, metavar="TEXT", help="Domain, with its subdomains."),
+    click.option("--recipient-domain", type=to_domain, metavar="TEXT", help="Only this domain and its subdomains."),
 )
 
 
@@ -60,8 +60,8 @@ def greylist() -> None:
 def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
     """Show the answer that a mail would get now, and why.
 
-    CLIENT is an address, or a network for its first one. The rule that decides is shown, and the time when the
-    mail would pass. The null sender is '<>' or ''. Nothing is changed.
+    The command shows the rule that decides, and the time at which the mail would pass. It changes nothing. CLIENT is an
+    IP address. If you give a network, its first address is used. Write the null sender as '<>' or ''.
     """
     output.result(control().greylist.explain(client, sender, recipient, client_name=name), output.document)
 
@@ -70,7 +70,8 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
 def stats() -> None:
     """Count triplets and verdicts, in the cluster and per node.
 
-    The stored records are counted. Unlike `list`, that includes forgotten ones until they would have expired.
+    The count can be higher than the number of triplets that `list` shows. It includes the triplets that you have
+    deleted with `forget`, until the time at which they would have expired.
     """
     output.result(
         control().greylist.stats(),
@@ -89,9 +90,10 @@ def stats() -> None:
 def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
     """Show the settings, or change them in the whole cluster.
 
-    An example of changes: `delay=4m 'text=Please wait %s s'`. Times are seconds or have units; switches take `on`
-    and `off`; NAME=null restores the default. Settings that contradict each other are refused. Reference:
-    docs/reference/settings.md.
+    Example: `settings delay=4m 'text=Please wait %s s'`. A time is a number of seconds, or has a unit. A switch takes
+    `on` or `off`. NAME=null restores the default. Settings that contradict each other are refused.
+
+    See docs/reference/settings.md in the manual for all settings.
     """
     wanted, current = {}, control().greylist.settings() if changes else {}
     for change in changes:
@@ -124,8 +126,9 @@ def _to_setting(text: str, current: object) -> Any:
 def learn(logs: tuple[BufferedReader, ...]) -> None:
     """Learn correspondents from Postfix's log.
 
-    Answers to mail that was sent with `sendmail` or by an authenticated client will not wait. A LOG may be
-    compressed with gzip; `-` is standard input, which is followed until it ends.
+    A correspondent is an address that your users have written to, with `sendmail` or as authenticated clients. Replies
+    from correspondents pass without a wait. A LOG may be compressed with gzip. With `-` as LOG, the command reads
+    standard input until it ends.
     """
     count = control().greylist.correspondents.add([])  # An error comes now, and not with the first mail in a pipe.
     for log in logs:
@@ -141,9 +144,10 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
 @selection_options
 @click.option("--limit", type=click.IntRange(1), help="Maximum number of triplets.", show_default="all")
 def list_(limit: int | None, **selection: Any) -> None:
-    """List the triplets that match all options. With --json, one per line.
+    """List the triplets that match all options. With --json, each line of the output is one triplet.
 
-    Triplets that change meanwhile are shown in their old or new state.
+    A triplet is a client network, a sender and a recipient. A triplet that changes while the command runs is shown in
+    either its old or its new state.
     """
 
     def page(after: str) -> Any:
@@ -168,8 +172,8 @@ def list_(limit: int | None, **selection: Any) -> None:
 def forget(reason: str, **selection: Any) -> None:
     """Delete the triplets that match all options, on all nodes. At least one option is required.
 
-    Given only --client, its exemption earned by passed mail is deleted too. A node that is disconnected follows
-    when it returns.
+    If you give only --client, the client also loses the exemption that it has earned through mail that passed. A node
+    that is disconnected deletes the triplets when it returns.
     """
     found = control().greylist.records.forget(author=author(), reason=reason, **selection)
     output.result(found, f"{found['forgotten']} triplets forgotten: {found['named']}")
@@ -183,10 +187,10 @@ def forget(reason: str, **selection: Any) -> None:
     type=click.Choice(["jsonl", "csv"], case_sensitive=False),
     default="jsonl",
     show_default=True,
-    help="Format.",
+    help="Format of the file.",
 )
 def export(form: Literal["jsonl", "csv"], file: Path) -> None:
-    """Write all triplets to the new FILE, for `import`. It ends with a checksum."""
+    """Write all triplets to the new FILE, for `import`. The file ends with a checksum."""
     count = -2 if form == "jsonl" else -3  # lines that are not triplets
 
     def content() -> Iterator[bytes]:
@@ -201,13 +205,13 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
 
 @greylist.command("import")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--strict", is_flag=True, help="Import nothing if the file was changed or cut.")
+@click.option("--strict", is_flag=True, help="Import nothing if the file was edited or truncated.")
 @reason_option
 def import_(file: Path, strict: bool, reason: str) -> None:
     """Merge the triplets in FILE into the greylist.
 
-    FILE was written by `export`. Importing it twice is harmless. If it was edited or cut, the whole
-    records are taken, and warnings name the other lines.
+    FILE is a file that `export` has written. Importing it twice is harmless. If the file was edited or truncated, the
+    command imports the complete records, and warns about the other lines.
     """
     found = control().greylist.records.load(file, author=author(), reason=reason, strict=strict)
     output.result(found, lambda _: output.facts({name: found[name] for name in found if name != "warnings"}))

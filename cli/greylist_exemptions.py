@@ -27,7 +27,8 @@ def show() -> None:
 def renew(reason: str) -> None:
     """Fetch the providers' address ranges from their SPF records.
 
-    They are allowed on all nodes, as the list `provider-ranges`. A provider whose record cannot be read is named, and
-    keeps its ranges. Run it weekly on one host.
+    Mail from these ranges then passes on all nodes. The ranges are stored as the list `provider-ranges`. If a
+    provider's record cannot be read, the command names the provider and keeps its old ranges. Run the command weekly on
+    one host.
     """
     output.result(control().greylist.renew_exemptions(author=author(), reason=reason), output.document)

@@ -55,9 +55,11 @@ entry_arguments = options(
 def lists() -> None:
     """Show and change the allowlists and other exceptions.
 
-    An entry has an effect (allow, greylist, opt-in, opt-out), a kind of pattern and a pattern. Host names and
-    domains match their subdomains too. First the most specific entry for the recipient decides whether it takes
-    part in greylisting; then `greylist` entries take precedence over `allow` entries.
+    An entry has an effect (allow, greylist, opt-in or opt-out), a kind of pattern, and a pattern. Host names and
+    domains also match their subdomains.
+
+    The most specific opt-in or opt-out entry for a recipient decides whether its mail is greylisted at all. If it is,
+    `greylist` entries take precedence over `allow` entries.
     """
 
 
@@ -73,10 +75,12 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
 
     Example: `add allow client 192.0.2.0/24 --comment 'our backup MX' --expires 30d`.
 
-    `postmaster@` is that address at every domain, `/.../` a regular expression, the client `*` everybody, and the
-    client name `unknown` a client without a verified name. A range, `192.0.2.10-192.0.2.20`, is added as its networks.
+    The pattern `postmaster@` matches that address at every domain, and `/.../` is a regular expression. The client `*`
+    matches every client, and the client name `unknown` matches a client without a verified name. A range such as
+    `192.0.2.10-192.0.2.20` is added as the networks that cover it.
 
-    For --if-needed an entry is there if it has this effect, comment and lifetime; another one needs --replace.
+    With --if-needed, nothing is done if the pattern already has an entry with the same effect, comment and lifetime. To
+    change an entry that differs, use --replace.
     """
     kind, patterns = _to_patterns(kind, pattern)
     entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
@@ -158,7 +162,7 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 @click.option(
     "--about",
     type=click.Choice(["client", "sender", "recipient"], case_sensitive=False),
-    help="The part of a mail that the lines name.",
+    help="Whether the lines name clients, senders or recipients.",
     show_default="as the file's name says, else client",
 )
 @click.option(
@@ -172,9 +176,11 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
 
-    FILE is a list of postgrey or sqlgrey, a list of networks, or a Postfix table. Each is one change on all nodes.
-    Lines that are not taken are shown with the reason, and so are those that match other mail than in their program.
-    A file has at most 32 MiB, a million lines and 250,000 entries. With --json, one line per file.
+    Each FILE is a list of postgrey or sqlgrey, a list of networks, or a Postfix table. Each file is imported as one
+    change on all nodes. A file may have at most 32 MiB, a million lines and 250,000 entries.
+
+    The command shows each line that it does not import, with the reason. It also shows lines that match different mail
+    here than in the program that they come from. With --json, it prints one line for each file.
     """
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
@@ -267,9 +273,10 @@ def show() -> None:
 def test(client: str, sender: str, recipient: str, name: str | None, everything: bool) -> None:
     """Show which entry decides about a mail.
 
-    Matching entries come first, then why the others do not match. Of imported files only matching entries are shown.
+    The command lists the matching entries first, and then says why each other entry does not match. From imported files
+    it shows only the matching entries.
 
-    The null sender is '<>' or ''.
+    Write the null sender as '<>' or ''.
     """
 
     def show(found: dict[str, Any]) -> None:

@@ -37,14 +37,16 @@ _COUNTS = {
 @click.option("--dry-run", is_flag=True, help="Show what would be taken, and change nothing.")
 @reason_option
 def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
-    """Take over from another greylister, with all it knows.
+    """Take over the data and options of another greylister.
 
-    Its records, whitelists and options are only read, and it may be running. The differences and the lines for
-    Postfix's main.cf are printed. Repeating this is harmless.
+    The command only reads the other greylister's records, whitelists and options, so that program may keep running. It
+    prints how the two greylisters differ, and the lines for Postfix's main.cf. Running it twice is harmless.
 
-    SOURCE is by default this host's database. For postgrey it is a database directory or the output of db_dump; for
-    sqlgrey an SQLite file or an SQL dump; for rspamd dump.rdb or redis://HOST:PORT/DB; for csv a file with the columns
-    client, sender, recipient. Manual: docs/mail/moving-in.md.
+    Without SOURCE, the command reads the other greylister's database on this host. For postgrey, SOURCE is a database
+    directory or the output of db_dump. For sqlgrey, it is an SQLite file or an SQL dump. For rspamd, it is dump.rdb or
+    redis://HOST:PORT/DB. For csv, it is a file with the columns client, sender and recipient.
+
+    See docs/mail/moving-in.md in the manual.
     """
     client = control()
     status = client.status()

@@ -18,10 +18,14 @@ PERIOD_SECONDS = 7 * 86_400
 @click.command(cls=Command)
 @click.option("--since", type=Since(), help="Begin at this age or local time.", show_default="7 days before the end")
 @click.option("--until", type=Since(), help="End at this age or local time.", show_default="now")
-@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Rows of each ranking.")
+@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Number of rows in each ranking.")
 @click.option("--local", is_flag=True, help="Read only this node's log. The node need not run.")
 @click.option(
-    "--html", is_flag=False, flag_value="-", metavar="[FILE]", help="Write a page with plots; without FILE, print it."
+    "--html",
+    is_flag=False,
+    flag_value="-",
+    metavar="[FILE]",
+    help="Write an HTML page with plots to FILE, or without FILE to standard output.",
 )
 @click.pass_context
 def report(
@@ -29,8 +33,11 @@ def report(
 ) -> None:
     """Show what greylisting has stopped and delayed.
 
-    The mail that never came back, the longest waits and their causes, and totals per day and host, from the mail logs
-    of all members. If one does not answer, the report says so and the exit code is 5. Manual: docs/mail/report.md.
+    The report shows the mail that was never retried, the longest waits with their causes, and totals for each day and
+    host. It is made from the mail logs of all members. If a member does not answer, the report says so, and the exit
+    code is 5.
+
+    See docs/mail/report.md in the manual.
     """
     if html == "-" and output.is_json():
         raise click.UsageError("--json and --html cannot both be printed: give --html a FILE")

@@ -27,8 +27,8 @@ observer_option = click.option(
 def artefact(folder: Path) -> None:
     """Build or verify the installation artefact in FOLDER.
 
-    It contains this program and its dependencies as wheels, in the versions installed here. Artefacts with the same
-    hash are identical.
+    An artefact is what `setup` and `push` install. It contains this program and its dependencies as wheels, in the
+    versions that are installed here. Artefacts with the same hash are identical.
     """
     found = raftcluster.artefact(folder)
     summary = {"version": found.version, "hash": found.hash, "size": found.size}
@@ -87,7 +87,7 @@ def installation_options(command: F) -> F:
             "--policy",
             default="",
             callback=_checked_address,
-            help="Address of the policy server there, as for `serve`.",
+            help="Address of the policy server on the hosts, written as for `serve --policy`.",
         ),
     )(collected)  # type: ignore[return-value]
 
@@ -120,9 +120,11 @@ def push(
 ) -> None:
     """Install this program on HOSTS.
 
-    Each is HOST, HOST:PORT or USER@HOST:PORT; - reads them from standard input. If a node runs on this host, they
-    join its cluster. Steps that are already done are skipped, and a failed installation is undone unless the host
-    is a member by then. The exit code is 17 if a host fails.
+    Write each host as HOST, HOST:PORT or USER@HOST:PORT, or give - to read the hosts from standard input. If a node
+    runs on this host, the hosts also join its cluster.
+
+    Steps that are already done are skipped. A failed installation is undone, unless the host has already become a
+    member. The exit code is 17 if a step fails on a host.
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
@@ -159,9 +161,11 @@ def setup(
 ) -> None:
     """Make a cluster of HOSTS over SSH.
 
-    They are checked, this program is installed, the first creates the cluster and the others join. Run it again to
-    continue or to add hosts; members stay as they are. At a terminal it asks for HOSTS if none are given. The exit
-    code is 16 if a check fails, in which case nothing is changed, and 17 if a host fails.
+    The command checks the hosts and installs this program on them. The first host then creates the cluster, and the
+    other hosts join it. If you give no HOSTS at a terminal, the command asks for them.
+
+    Run the command again to continue after a failure, or to add hosts. It does not change hosts that are already
+    members. The exit code is 16 if a check fails, in which case nothing is changed. It is 17 if a step fails on a host.
     """
     _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
 

@@ -72,8 +72,9 @@ class _Main(Commands):
 def main(ctx: click.Context, directory: Path) -> None:
     """Run and manage a cluster of hosts that keep the same data.
 
-    Mail servers share their configuration, greylist and quarantine. A Python program keeps its own replicated objects
-    with the library raftcluster; `init --no-mail` creates a cluster for these alone.
+    Mail servers use raftcluster to share one greylist, one quarantine and their Postfix tables. Python programs use
+    the library raftcluster to share objects, configuration and leases between hosts. If you need only the library,
+    create the cluster with `init --no-mail`.
 
     \b
     On the first host:
@@ -83,14 +84,15 @@ def main(ctx: click.Context, directory: Path) -> None:
 
     \b
     On each further host:
-      raftcluster join mx1.example.org:9777     asks for the token
+      raftcluster join mx1.example.org:9777     enter that token
       raftcluster serve
 
     \b
-    All of this over SSH:
+    Or set up all hosts at once, over SSH:
       raftcluster setup --name mail mx1.example.org mx2.example.org
 
-    Every command works on every node. COMMAND --help shows its options.
+    You can manage the cluster from any member. A quorum, which most changes need, is a majority of the voting members.
+    `raftcluster COMMAND --help` describes a command and its options.
     """
     ctx.obj = directory.absolute()
 
@@ -121,7 +123,7 @@ _SECTIONS = {
     "Mail": (greylist, files, config, logs, quarantine, postfix),
     "Records and jobs": (events, audit, notifications, lease),
     "Installation over SSH": (setup, push, preflight, discover, add, artefact),
-    "Backup and end": (backup, restore, recover, destroy),
+    "Backup, recovery and destruction": (backup, restore, recover, destroy),
     "This program": (version, completion),
 }
 for section in _SECTIONS.values():

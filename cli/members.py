@@ -29,7 +29,10 @@ observer_option = click.option(
 @observer_option
 @reason_option
 def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
-    """Create a token with which the host NAME can join once. Only the token goes to standard output; keep it secret."""
+    """Create a token with which the host NAME can join once.
+
+    Keep the token secret. Nothing but the token is written to standard output, so you can pipe it to `join`.
+    """
     invited = control().members.invite(
         name, ttl, addresses=addresses, observer=observer, reason=reason, author=author()
     )
@@ -67,8 +70,8 @@ def _show_members(found: list[dict[str, Any]]) -> None:
 def features() -> None:
     """List the cluster's features and the members without them.
 
-    A feature is replicated behaviour that is enabled once every member supports it. An enabled feature stays
-    enabled; versions without it can no longer join.
+    A feature is a change in replicated behaviour that comes with an upgrade. The cluster enables a feature once every
+    member supports it. You cannot disable it again, and versions without it cannot join afterwards.
     """
     output.result(control().members.features(), output.records("name", "enabled", "missing"))
 
@@ -77,9 +80,10 @@ def features() -> None:
 @click.argument("name")
 @reason_option
 def remove(name: str, reason: str) -> None:
-    """Remove the member NAME (or node id), up or down. A leader transfers leadership first.
+    """Remove the member NAME, whether it is running or not.
 
-    Refused if the remaining members that are up would have no quorum.
+    NAME may also be a node id. If the member is the leader, it hands over the leadership first. The command is refused
+    if the other running members would have no quorum.
     """
     removed = control().members.remove(name, reason=reason, author=author())
     output.result(removed, f"removed {removed['name']}")
@@ -93,7 +97,8 @@ def remove(name: str, reason: str) -> None:
 def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
     """Remove the member OLD and invite the host NEW.
 
-    OLD may be down; NEW may have the same name. As with `invite`, only the token goes to standard output.
+    OLD may be down, and NEW may be the same name as OLD. As with `invite`, nothing but the token is written to standard
+    output.
     """
     invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author())
     output.result(invited, _show_invitation)
@@ -104,7 +109,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], reason: 
 @click.argument("new")
 @reason_option
 def rename(old: str, new: str, reason: str) -> None:
-    """Give the member OLD the name NEW. Its address and data stay. Restart it afterwards."""
+    """Give the member OLD the name NEW. Its address and data do not change. Restart its node afterwards."""
     member = control().members.rename(old, new, reason=reason, author=author())
     output.result(member, f"{old} is now called {member['name']}, still at {output.address(member)}; restart it")
 
@@ -114,10 +119,10 @@ def rename(old: str, new: str, reason: str) -> None:
 @click.argument("role", type=click.Choice(["voter", "observer"]))
 @reason_option
 def role(name: str, role: str, reason: str) -> None:
-    """Make the member NAME a voter or an observer. It keeps its data, and goes on running.
+    """Make the member NAME a voter or an observer. The member keeps its data and keeps running.
 
-    An observer has all data and takes commands, but never votes. Refused if the other voters that are up would have no
-    quorum.
+    An observer has all data and accepts commands, but never votes. The command is refused if the other running voters
+    would have no quorum.
     """
     member = control().members.set_role(name, role, reason=reason, author=author())
     output.result(member, f"{member['name']} has the role {role}")
@@ -125,13 +130,13 @@ def role(name: str, role: str, reason: str) -> None:
 
 @members.command()
 @click.argument("names", nargs=-1)
-@click.option("--none", "prefers_none", is_flag=True, help="Prefer no member any more.")
+@click.option("--none", "prefers_none", is_flag=True, help="Remove the preference.")
 @reason_option
 def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
     """Prefer the members NAMES as the leader.
 
-    They take the place of those named before. The leadership goes to one of them that votes, is no arbiter, and has
-    been healthy and caught up for ten seconds.
+    NAMES replace the members that you preferred before. A preferred member becomes the leader if it is a voter, is not
+    an arbiter, and has been healthy and up to date for ten seconds.
     """
     if bool(names) == prefers_none:
         raise click.UsageError("give either the names of the preferred members or --none")
@@ -145,7 +150,8 @@ def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
 def rename_product(product: str, reason: str) -> None:
     """Rename the program that embeds the nodes.
 
-    PRODUCT is NAME or NAME/VERSION. Then restart the nodes one by one with the new name. They stay connected meanwhile.
+    PRODUCT is NAME or NAME/VERSION. Afterwards, restart the nodes one at a time with the new name. Nodes with the old
+    and the new name stay connected meanwhile.
     """
     control().members.rename_product(product, reason=reason, author=author())
     output.result({"product": product}, f"the product is {product} now; restart the nodes with that name, one by one")
@@ -156,7 +162,10 @@ def rename_product(product: str, reason: str) -> None:
 @click.argument("address", type=Address())
 @reason_option
 def move(name: str, address: tuple[str, int], reason: str) -> None:
-    """Change the address of the member NAME to ADDRESS. It is the HOST:PORT at which the other members reach it."""
+    """Change the address of the member NAME to ADDRESS.
+
+    ADDRESS is the HOST:PORT at which the other members reach it.
+    """
     control().members.move(name, *address, reason=reason, author=author())
     moved = {"name": name, "host": address[0], "port": address[1]}
     output.result(moved, f"{name} is now at {output.address(moved)}")

@@ -33,9 +33,11 @@ def ack(position: int) -> None:
 @notifications.command()
 @click.argument("severity")
 @click.argument("text")
-@click.option("--key", default="", help="Count a repetition instead, while a notification with this key is open.")
+@click.option(
+    "--key", default="", help="If a notification with this key is still open, count a repetition instead of adding one."
+)
 @click.option("--ttl", type=Duration(), default="7d", show_default=True, help="Time until the notification is deleted.")
-@click.option("--payload", help="Additional data: JSON, or else text.")
+@click.option("--payload", help="Additional data. It is parsed as JSON if possible, and otherwise stored as text.")
 def publish(severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
     """Publish TEXT to the whole cluster. SEVERITY is info, warning, error or critical."""
     data = None if payload is None else json_or_text(payload)
@@ -46,12 +48,19 @@ def publish(severity: str, text: str, key: str, ttl: float, payload: str | None)
 @notifications.command()
 @click.option("--since", type=click.IntRange(0), help="Begin after this position.", show_default="the oldest")
 @click.option("--consumer", metavar="NAME", help="Continue where the consumer NAME stopped, on any node.")
-@click.option("--batch", type=click.IntRange(1), default=1, show_default=True, help="Number to confirm at once.")
+@click.option(
+    "--batch",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Store the consumer's position after this many notifications.",
+)
 def follow(since: int | None, consumer: str | None, batch: int) -> None:
     """Print notifications as they come, until interrupted.
 
-    With --consumer the cluster stores the position after every --batch notifications; after a crash at most that
-    many are repeated. Only one process at a time can read as a consumer. --since applies only to a new consumer.
+    With --consumer, the cluster remembers how far you have read. It stores the position after every --batch
+    notifications, so a crash repeats at most that many. Only one process at a time can read under a consumer's name.
+    --since applies only to a consumer that has no stored position yet.
     """
     until_interrupted()
     for each in control().notifications.follow(since, consumer=consumer, batch=batch):

@@ -25,13 +25,15 @@ site_options = options(
         show_default="Postfix's own",
     ),
     click.option("--policy", metavar="ADDRESS", help="The policy server's HOST:PORT or unix:PATH, or none."),
-    click.option("--quarantine", metavar="HOST:PORT", help="Where the node takes marked mail, or none."),
-    click.option("--release", metavar="HOST:PORT", help="Where the node hands released mail to Postfix."),
+    click.option(
+        "--quarantine", metavar="HOST:PORT", help="Address at which the node accepts the mail to hold, or none."
+    ),
+    click.option("--release", metavar="HOST:PORT", help="Address at which the node hands released mail to Postfix."),
     click.option("--files", metavar="DIR", help="The folder of the shared tables, or none."),
     click.option(
         "--marked-by",
         type=click.Choice(["milter", "content-filter", "client"], case_sensitive=False),
-        help="Who adds the header X-Spam or X-Spam-Flag.",
+        help="The kind of filter that adds the header X-Spam or X-Spam-Flag.",
         show_default="derived from the site",
     ),
 )
@@ -39,10 +41,11 @@ site_options = options(
 
 @click.group(cls=Commands)
 def postfix() -> None:
-    """Fit this host's Postfix to the node.
+    """Check Postfix's configuration, and print what it needs.
 
-    The commands read Postfix's configuration and never change it. They take the features and their addresses from the
-    running node. An option replaces the node's value; without a node, only the features that options name count.
+    These commands read the configuration of this host's Postfix, and never change it. They ask the running node which
+    features it offers, and at which addresses. An option overrides the node's answer. If no node is running, they
+    consider only the features that you name with options.
     """
 
 
@@ -51,7 +54,8 @@ def postfix() -> None:
 def lines(config_dir: Path | None, **given: Any) -> None:
     """Print the postconf commands that this site needs.
 
-    They keep what the site has, and there are none if it lacks nothing. Read them, and then run them as root:
+    The printed commands keep your existing settings. If Postfix needs no change, no commands are printed. Read the
+    commands, and then run them as root:
 
     \b
       raftcluster postfix lines | sh -e && postfix reload
@@ -70,10 +74,11 @@ def _show_lines(result: dict[str, list[str]]) -> None:
 @site_options
 @click.pass_context
 def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
-    """Name each setting that defeats a feature, with its remedy.
+    """Find Postfix settings that keep a feature from working.
 
-    The features are greylisting, shared tables and quarantine. An error loses or stalls mail; with a warning, mail
-    flows, but not as intended. The exit code is 16 if there is either, and 0 if there is none or no Postfix.
+    The command checks greylisting, shared tables and the quarantine, and prints a remedy for each finding. An error
+    means that mail is lost or stalls. A warning means that mail flows, but not as intended. The exit code is 16 if
+    there is an error or a warning. It is 0 if there is neither, or if Postfix is not installed.
     """
     found = raftcluster.check_postfix(_use(given), config_dir)
     findings = [dataclasses.asdict(each) for each in found or ()]

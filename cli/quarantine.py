@@ -20,26 +20,28 @@ from raftcluster.errors import OutcomeUnknown, Rejected
 
 @click.group(cls=Commands)
 def quarantine() -> None:
-    """List and release quarantined messages.
+    """List, release and discard held mail.
 
-    Recipients are those of the SMTP envelope (RCPT TO), numbered from 1; the message's header does not matter.
+    The recipients of a message are those of its SMTP envelope (RCPT TO), not those in its header. They are numbered
+    from 1.
     """
 
 
 @quarantine.command("list")
 @click.option("--sender", help="Only senders that contain this text, in the envelope or in the From header.")
-@click.option("--recipient", help="Likewise for any recipient, also before aliases were expanded.")
-@click.option("--address", help="Likewise for senders and recipients together.")
+@click.option("--recipient", help="Only recipients that contain this text, before or after aliases were expanded.")
+@click.option("--address", help="Only messages with a sender or a recipient that contains this text.")
 @click.option("--subject", help="Only subjects that contain this text.")
-@click.option("--exact", is_flag=True, help="Take the addresses as whole ones, so that ann@ does not find joann@.")
+@click.option("--exact", is_flag=True, help="Match whole addresses only, so that ann@ does not find joann@.")
 @click.option("--since", type=Since(), help="Begin at this age or local time: 30m, 7d, 2026-11-24.", show_default="all")
 @click.option("--before", type=Since(), help="End at this age or local time.", show_default="now")
 @click.option("--newest", type=click.IntRange(min=1), metavar="N", help="Only the newest N, with the newest first.")
 def list_(newest: int | None, **terms: Any) -> None:
-    """List the messages in the order in which they were captured.
+    """List the held messages, oldest first.
 
-    An address is also found without its extension, as it was before SRS, and by both spellings of an international
-    domain. `first` is the first recipient that was found, and `why` is what a filter has written into the header.
+    A search also finds an address without its extension, in the form that it had before SRS rewrote it, and in both
+    spellings of an international domain. The column `first` shows the first recipient that matches. The column `why`
+    shows what a filter has written into the message's header.
     """
     found = find_messages({name: value for name, value in terms.items() if value not in (None, "")}, newest)
     output.result([_readable(each) for each in (found if newest else reversed(found))], show_messages)
@@ -87,12 +89,26 @@ def _show_message(found: dict[str, Any]) -> None:
 @click.argument("id", required=False)
 @click.argument("number", metavar="[NUMBER | ID...]", nargs=-1)
 @click.option(
-    "--claim", type=Duration(), default="2m", show_default=True, help="Time until another try, if the node crashes."
+    "--claim",
+    type=Duration(),
+    default="2m",
+    show_default=True,
+    help="If this node crashes during the release, block another release for this long.",
 )
-@click.option("--again", is_flag=True, help="Also if it was released to this recipient before, as after a bounce.")
-@click.option("--alone", is_flag=True, help="Also without a quorum. Another host may then release it a second time.")
+@click.option(
+    "--again",
+    is_flag=True,
+    help="Release the message even if this recipient has got it before, for example after a bounce.",
+)
+@click.option(
+    "--alone",
+    is_flag=True,
+    help="Release the message even without a quorum. Another host may then release it a second time.",
+)
 @upkeep.selection_options
-@click.option("--malware", is_flag=True, help="Of many messages, also release those that a filter calls malware.")
+@click.option(
+    "--malware", is_flag=True, help="When releasing many messages, include those that a filter has marked as malware."
+)
 def release(
     id: str | None,
     number: tuple[str, ...],
@@ -105,15 +121,16 @@ def release(
 ) -> None:
     """Hand held messages to Postfix.
 
-    With ID and NUMBER, one message goes to one recipient.
-    `show` lists the numbers. The message is handed over once, even if several operators release it at the same time.
-    Whether it then arrives is in Postfix's log, under the queue id that is printed.
+    With ID and NUMBER, the command releases one message to one recipient. `show` lists the recipients' numbers. The
+    message is handed over once, even if several people release it at the same time. To see whether it has arrived,
+    search Postfix's log for the queue id that the command prints.
 
-    With --alone, a host that has no quorum releases the message all the same, and records that in the cluster later.
-    Only root and the node's user may do this.
+    Without NUMBER, the command releases the messages with the given ids, or the messages that match all options, after
+    you confirm. Each message goes to all recipients that have not got it yet, or only to the one that --recipient
+    names. Messages that a filter has marked as malware are left out.
 
-    Without NUMBER, it releases the messages with these ids, or those that fit all options, after confirmation. They go
-    to each recipient that lacks them, or with --recipient to that one alone. Malware is left out.
+    With --alone, a host releases a message even without a quorum, and records the release in the cluster later. Only
+    root and the node's user may use --alone.
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
@@ -151,8 +168,8 @@ def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -
 def export(id: str) -> None:
     """Write the message ID, as it was held, to a pipe or a file.
 
-    For example: `raftcluster quarantine export ID | rspamc learn_ham`. Only root and the node's user may do this, and
-    `audit` records it first. With --json the message is in base64.
+    Example: `raftcluster quarantine export ID | rspamc learn_ham`. Only root and the node's user may export a message,
+    and each export is recorded in the audit log first. With --json, the message is encoded in base64.
     """
     if sys.stdout.isatty() and not output.is_json():
         raise Rejected(
@@ -173,8 +190,9 @@ def export(id: str) -> None:
 def discard(id: tuple[str, ...], yes: bool, **selection: Any) -> None:
     """Delete held messages for good, on all nodes. Their files are removed within seconds.
 
-    It takes the messages with these ids, or those that fit all options. Unless one id is given, it says how many it
-    would take, and asks for confirmation. With --recipient, a message stays if other recipients lack it.
+    The command deletes the messages with the given ids, or the messages that match all options. Unless you give exactly
+    one id, it says how many messages it would delete, and asks for confirmation. With --recipient, it keeps a message
+    that has not yet been released to all of its other recipients.
     """
     terms = upkeep.given_terms(id, selection)
     if len(id) == 1:

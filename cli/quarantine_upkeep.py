@@ -34,10 +34,18 @@ _DISCARD_STEP: Final = 2_000
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 selection_options = options(
-    click.option("--sender", help="Take mail from this envelope sender: a whole address, @DOMAIN, or <> for bounces."),
-    click.option("--recipient", help="Take mail for this recipient: a whole address, or @DOMAIN."),
-    click.option("--since", type=Since(), help="Take mail that was held since this age or local time: 2h, 2026-11-24."),
-    click.option("--before", type=Since(), help="Take mail that was held before this age or local time: 14d."),
+    click.option(
+        "--sender", help="Select mail from this envelope sender: a whole address, @DOMAIN, or <> for bounces."
+    ),
+    click.option("--recipient", help="Select mail for this recipient: a whole address, or @DOMAIN."),
+    click.option(
+        "--since",
+        type=Since(),
+        help="Select mail that was held since this age or local time, such as 2h or 2026-11-24.",
+    ),
+    click.option(
+        "--before", type=Since(), help="Select mail that was held before this age or local time, such as 14d."
+    ),
     yes_option,
 )
 
@@ -50,9 +58,11 @@ selection_options = options(
 def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) -> None:
     """Show the settings, or change them in the whole cluster.
 
-    `retention` is how long mail is held, from 1h to 365d; it also holds for mail that is held already. `messages` is
-    the limit, up to 1000000. `when_full=evict` lets the oldest give way at a limit, and with `wait` new mail waits in
-    Postfix's queue. NAME=null restores the default. A change that removes held mail asks for confirmation.
+    `retention` is how long mail is held, from 1h to 365d. A change also applies to mail that is already held.
+    `messages` is the greatest number of held messages, up to 1000000. `when_full` says what happens at a limit: with
+    `evict` the oldest messages are deleted, and with `wait` new mail waits in Postfix's queue.
+
+    NAME=null restores the default. If a change would delete held mail, the command asks for confirmation.
     """
     given = {}
     for change in changes:

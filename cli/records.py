@@ -20,9 +20,11 @@ LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left"
 @click.command(cls=Command)
 @click.option("--event", "names", multiple=True, metavar="NAME", help="Show only events of this name. Repeatable.")
 def events(names: tuple[str, ...]) -> None:
-    """Print the events recorded by this node, oldest first. The node need not run.
+    """Print the events recorded by this node, oldest first. The node does not have to be running.
 
-    Events of destroyed clusters that this host was a member of are included. Reference: docs/reference/events.md.
+    The output includes the events of destroyed clusters that this host was a member of.
+
+    See docs/reference/events.md in the manual for all events.
     """
     for record in raftcluster.read_events(data_directory()):
         if not names or record["event"] in names:
@@ -35,8 +37,8 @@ def events(names: tuple[str, ...]) -> None:
 def audit(limit: int) -> None:
     """Show the latest changes, with author and reason.
 
-    They are those of configuration, greylist, quarantine, members and certificates. Older changes, and those of
-    destroyed clusters, are in `raftcluster events`.
+    The audit log covers the configuration, the greylist, the quarantine, the members and the certificates. For older
+    changes, and for those of destroyed clusters, use `raftcluster events`.
     """
     output.result(control().audit(limit), output.records(*AUDIT_COLUMNS))
 
@@ -46,25 +48,41 @@ def audit(limit: int) -> None:
 @click.option(
     "--since", type=Since(), help="Begin at this age or local time: 30m, 2d, 18:30, 2026-11-24.", show_default="all"
 )
-@click.option("--follow", is_flag=True, help="Print new entries until interrupted; without --since only these.")
+@click.option(
+    "--follow",
+    is_flag=True,
+    help="Keep printing new entries until interrupted. Earlier entries are printed only with --since.",
+)
 @click.option(
     "--format",
     "form",
     type=click.Choice(["postgrey", "postgreyreport"], case_sensitive=False),
-    help="Print lines as postgrey logs them, or input for postgreyreport: docs/mail/report.md.",
+    help="Print lines as postgrey logs them, or as input for postgreyreport. See docs/mail/report.md.",
 )
-@click.option("--client", type=to_client, metavar="TEXT", help="Only this address, network or host name.")
-@click.option("--sender", type=to_mailbox, metavar="TEXT", help="Only this address, domain, `user@` or /expression/.")
-@click.option("--recipient", type=to_mailbox, metavar="TEXT", help="Likewise for the recipient.")
+@click.option("--client", type=to_client, metavar="TEXT", help="Only clients with this address, network or host name.")
+@click.option(
+    "--sender",
+    type=to_mailbox,
+    metavar="TEXT",
+    help="Only senders that match this address, domain, `user@` or /expression/.",
+)
+@click.option(
+    "--recipient",
+    type=to_mailbox,
+    metavar="TEXT",
+    help="Only recipients that match this address, domain, `user@` or /expression/.",
+)
 @click.pass_context
 def logs(
     ctx: click.Context, /, all_nodes: bool, since: float | None, follow: bool, form: str | None, **selection: str | None
 ) -> None:
     """Print the mail log, oldest entry first.
 
-    It holds the verdict about each recipient of each message. Each node keeps its own log; it is not replicated.
-    With --all-nodes, members that do not answer are named on standard error and the exit code is 5. Columns:
-    docs/mail/mail-log.md.
+    The mail log has the verdict about each recipient of each message. Each node keeps its own log, which is not
+    replicated. With --all-nodes, the command names on standard error each member that does not answer, and the exit
+    code is then 5.
+
+    See docs/mail/mail-log.md in the manual for the columns.
     """
     if form and output.is_json():
         raise click.UsageError("give either --format or --json")

@@ -40,12 +40,12 @@ class _WithVariables(click.Command):
 )
 @click.option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answers to Postfix.")
 @click.option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
-@click.option("--workers-group", help="Group that may use the worker socket, beside this user and root.")
+@click.option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
 @click.option("--read-group", help="Group that may read the status.")
 @click.option("--change-group", help="Group that may also change the configuration and the greylist.")
 @click.option(
     "--alarm-command",
-    help="Shell command that one member runs when an alarm begins or ends; the text is its input.",
+    help="Shell command that one member runs when an alarm begins or ends. It gets the text on standard input.",
 )
 @click.option(
     "--web",
@@ -55,54 +55,72 @@ class _WithVariables(click.Command):
     metavar="[HOST:PORT]",
     help=f"Serve the status page, /metrics, /live and /ready over HTTPS; without an address at {WEB}.",
 )
-@click.option("--files", type=click.Path(), metavar="DIR", help="Folder to which the tables of `files` are written.")
 @click.option(
-    "--quarantine", type=Address(), help="Loopback address at which to take marked mail from Postfix, by LMTP."
+    "--files",
+    type=click.Path(),
+    metavar="DIR",
+    help="Folder to which the node writes the shared tables; see `raftcluster files`.",
+)
+@click.option(
+    "--quarantine",
+    type=Address(),
+    help="Run the quarantine, and accept the mail to hold from Postfix by LMTP at this loopback address.",
 )
 @click.option(
     "--release",
     type=Address(),
     default=defaults.RELEASE_ADDRESS,
     show_default=True,
-    help="SMTP server, without filters, that gets released mail.",
+    help="SMTP server to which released mail is handed. It must not filter the mail again.",
 )
 @click.option(
     "--quarantine-size",
     type=Size(),
     default=f"{defaults.QUARANTINE_BYTES >> 30}G",
     show_default=True,
-    help="Limit of held mail on this host.",
+    help="Disk space that held mail may use on this host.",
 )
-@click.option("--name", help="Name of the cluster that --peers form.")
+@click.option("--name", help="With --peers: name of the cluster.")
 @click.option(
     "--peers",
-    help="All hosts that vote, as [NAME=]HOST[:PORT] with commas, the same on each. "
-    "With an empty directory, found or join their cluster.",
+    help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
+    "with an empty data directory creates their cluster, or joins it.",
 )
-@click.option("--observers", help="Further hosts that join as observers, written like --peers, the same on each.")
+@click.option(
+    "--observers", help="Further hosts that join as observers, written like --peers. Give every host the same list."
+)
 @click.option(
     "--secret-file",
     metavar="FILE",
-    help="File with the secret that --peers share: 32 random bytes or more.",
+    help="With --peers: file with the secret that all hosts share, of at least 32 random bytes.",
 )
-@click.option("--node", help="This host's name in --peers, if neither its addresses nor its host name show it.")
+@click.option("--node", help="This host's name in --peers, if the node cannot find its entry by address or host name.")
 @click.option(
     "--marks",
     type=click.Path(),
     metavar="DIR",
-    help="With --peers: folder, on another volume than the data, for the mark that this host was a member.",
+    help="With --peers: folder for the file which records that this host was a member. Choose a folder on another "
+    "volume than the data directory.",
     show_default="beside the data directory",
 )
 @click.option("--no-firewall", is_flag=True, help="With --peers: leave the port of a new node open to all hosts.")
 @click.option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
-@click.option("--listen", type=Address(), help="New address to listen on for other nodes; it is stored.")
-@click.option("--advertise", type=Address(), help="New address at which other nodes reach this one; they are informed.")
-@click.option("--arbiter/--no-arbiter", default=None, help="Make this node an arbiter, as `join` does, or end that.")
+@click.option(
+    "--listen", type=Address(), help="Change the address to listen on for other nodes. The node remembers it."
+)
+@click.option(
+    "--advertise", type=Address(), help="Change the address at which other nodes reach this one. The node informs them."
+)
+@click.option(
+    "--arbiter/--no-arbiter",
+    default=None,
+    help="Make this node an arbiter, which votes but answers no mail, or an ordinary node again.",
+)
 @click.option(
     "--give-up-vote/--keep-vote",
     default=True,
     show_default=True,
-    help="As one of two voters, give up the vote before a stop, so that the other one goes on alone.",
+    help="If there are two voters, give up the vote before a stop, so that the other host can work alone.",
 )
 @click.option(
     "--nameserver",
@@ -130,11 +148,13 @@ def serve(
 ) -> None:
     """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
 
-    At the start it prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it stops,
-    a leader transfers leadership, and one of two voters gives up its vote until it is back.
+    At its start, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
+    stops, it hands over the leadership if it is the leader. If it is one of two voters, it also gives up its vote until
+    it is back.
 
-    Each option has a variable, which the service reads from /etc/default/raftcluster. An option overrides its variable,
-    and an empty variable counts as unset. A misspelt variable raises the alarm `variables`.
+    You can set each option with an environment variable instead. The systemd service reads these variables from
+    /etc/default/raftcluster. An option overrides its variable, and an empty variable counts as unset. A misspelt
+    variable raises the alarm `variables`.
     """
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)

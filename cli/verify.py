@@ -23,14 +23,16 @@ _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftc
 @app_option
 @click.pass_context
 def verify(ctx: click.Context, within: float, offline: bool, app: str | None) -> None:
-    """Compare the replicas and check the data of all members.
+    """Compare and check the data of all members.
 
-    The tables are compared at one log entry while the cluster runs. The exit code is 0 if everything is equal and
-    intact, 14 if there is a difference or damage, which is named, and 5 if there is none but a member did not
-    answer or there is no quorum. Only --offline uses --app: running nodes have their program already.
+    The members compare their tables at the same position of the log, while the cluster keeps working. Each host also
+    reads its files of held mail, except with --offline. A damaged file counts as damage, and so does a message of which
+    no host has an intact copy.
 
-    Each host also reads its files of held mail, except with --offline. A damaged file, and a message of which no host
-    has an intact copy, count as damage.
+    The exit code is 0 if everything is equal and intact. It is 14 if the command finds a difference or damage, which it
+    names. It is 5 if the command finds neither, but a member did not answer or there is no quorum.
+
+    You need --app only together with --offline, because a running node has already loaded its program.
     """
     end = time.monotonic() + within
     found: Mapping[str, Any] = (

@@ -22,13 +22,16 @@ def web() -> None:
 
 
 @web.command()
-@click.option("--metrics", is_flag=True, help="Print only a token, which opens nothing but /metrics.")
-@click.option("--desk", metavar="NAME", help="Open only the help desk, where NAME lets mail through and releases it.")
-@click.option("--lifetime", type=Duration(), help="Time until it expires: by default 12h, with --metrics unlimited.")
+@click.option("--metrics", is_flag=True, help="Print a token that opens only /metrics, instead of a link.")
+@click.option("--desk", metavar="NAME", help="Print a link for the person NAME that opens only the help desk.")
+@click.option(
+    "--lifetime", type=Duration(), help="Time until the token expires. The default is 12h, or unlimited with --metrics."
+)
 def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
-    """Print a link that signs in to the status page. It is secret, and valid at this node. Works without a quorum.
+    """Print a link that signs in to the status page. Keep the link secret. It is valid only at this node.
 
-    A link to the help desk is valid at every host, unless it is issued without a quorum.
+    The command works without a quorum. A link to the help desk (--desk) is valid at every host, unless you issue it
+    while there is no quorum.
     """
     status = control().status()
     if desk is not None and not status.get("mail", True):
@@ -93,9 +96,9 @@ def withdraw(link_id: str, reason: str) -> None:
 
 @web.command()
 def revoke() -> None:
-    """Invalidate all web tokens of this node. That includes those for metrics and the help desk.
+    """Invalidate all web tokens of this node. That includes the tokens for metrics.
 
-    The links to the help desk open this node too, so all of them end, at every host. `web withdraw` ends one alone.
+    It also ends all links to the help desk, at every host. To end a single link, use `web withdraw`.
     """
     answer = _with_author(control().revoke_web_tokens)
     withdrawn = 0 if answer is None else answer["links"]  # A node before 0.3 returns nothing.

@@ -67,7 +67,7 @@ class Forgotten(Rejected):
 
 
 class BlobMissing(Rejected):
-    """A large value is not uploaded, or no longer. `node.config` uploads it again."""
+    """The upload of a large value is missing or has expired. `node.config` uploads the value again."""
 
     code = "blob-missing"
 

@@ -160,7 +160,7 @@ class Settings:
     life: Seconds = 36 * DAY
     """A triplet that has passed is remembered for this many seconds after its last mail.
 
-    With the null sender, the time counts from its first pass. The life must be longer than `window`.
+    For the null sender, the time counts from the first mail that passed. The life must be longer than `window`.
     """
     network4: Annotated[int, _between(1, 32, "a prefix length")] = 24
     """IPv4 clients whose addresses agree in this many leading bits are one network, and share their triplets."""
@@ -169,13 +169,14 @@ class Settings:
     replicate: bool = True
     """If true, all nodes share their triplets. If false, each node decides from its own table.
 
-    That table starts with the shared triplets, and is merged into them when the setting is true again.
+    A node's own table starts with the shared triplets. When you turn the setting on again, the cluster merges the
+    tables of all nodes.
     """
     on_unavailable: Unavailable = "pass"
-    """This says what happens to mail when the cluster does not decide in time.
+    """This setting says what happens to mail when the cluster does not decide in time.
 
-    With `pass` it passes, and with `defer` it is deferred. With `local` the node decides from its own table, which is
-    merged afterwards.
+    With `pass` the mail passes, and with `defer` it is deferred. With `local` the node decides from its own table,
+    which the cluster merges later.
     """
     ack: Literal["commit", "early"] = "commit"
     """This setting has no effect, and is accepted for compatibility. `early` means the same as `commit`."""
@@ -189,71 +190,78 @@ class Settings:
     training: bool = False
     """If true, the greylist decides, records and counts as usual, but lets all mail pass."""
     recipients: Literal["all", "opted-in"] = "all"
-    """This says whose mail is greylisted.
+    """This setting says whose mail is greylisted.
 
-    With `all` it is that of every recipient who has not opted out, and with `opted-in` only that of those who have
-    opted in.
+    With `all`, mail is greylisted for every recipient who has not opted out. With `opted-in`, it is greylisted only for
+    recipients who have opted in.
     """
     auto_allow: Annotated[int, _between(0, AUTO_ALLOW_MAX, "a number")] = 5
-    """Once this many of its triplets have passed after a wait, a client network passes at once.
+    """A client network is exempt from greylisting once this many of its triplets have passed after a wait.
 
-    At most one triplet per hour is counted. The network stays allowed until it has sent nothing for `life`. The value 0
-    turns this off.
+    At most one triplet per hour is counted. The network stays exempt until it has sent nothing for the time of `life`.
+    The value 0 turns this exemption off.
     """
     pools: bool = True
-    """If true, the hosts below one organisation's domain count as one client.
+    """If true, the hosts below one organisation's domain count as one client, so any of them may retry a mail.
 
-    Their names must be verified, and must not be dial-up names.
+    This applies only to hosts whose names are verified, and do not look like the names of access lines.
     """
     known_senders: Literal["address", "domain", "none"] = "address"
-    """This says which other mail of a client to the recipient's domain needs no wait once a triplet has passed.
+    """Once a triplet has passed, similar mail passes without a wait. This setting says which mail is similar.
 
-    With `address` it is mail from the same sender address, whatever identifier that has per message. With `domain` it
-    is mail from every address of the sender's domain. With `none` all other mail waits.
+    The mail must come from the same client, and go to the same recipient domain. With `address`, it must also have the
+    same sender address, apart from any identifier that changes with each message. With `domain`, any sender in the same
+    domain passes. With `none`, every other triplet has to wait.
     """
     correspondents: bool = True
     """If true, the greylist learns the addresses that local users write to, and lets their answers pass at once."""
     skip_spf: bool = True
-    """If true, mail passes at once when the caller reports an SPF pass, or the node finds one that `spf` exempts."""
+    """If true, mail that passes SPF can be exempt from greylisting.
+
+    The mail is exempt if the program that asks reports an SPF pass. If the node looks up SPF itself, the setting `spf`
+    says which mail is exempt.
+    """
     privacy: bool = False
     """If true, triplets are stored only as hashes.
 
-    Their addresses cannot be listed then, but `explain` works when it is given them.
+    You then cannot list their addresses, but `greylist explain` still works for addresses that you give it. The mail
+    log still has the addresses.
     """
     lab: bool = False
     """This setting is accepted for compatibility. A `delay` below a minute turns it on."""
     spf: Literal["pool", "exempt", "off"] = "pool"
-    """This says how the node uses SPF look-ups.
+    """This setting says how the node uses SPF look-ups.
 
-    With `pool` the hosts in a domain's record share one wait, and those of large providers are exempt. With `exempt`
-    all of them are exempt, also those of spam domains. With both, an allowed sender whose SPF fails is greylisted. With
-    `off` the node does not look SPF up.
+    With `pool`, all hosts in a domain's SPF record share one wait, and the hosts of large providers are exempt. With
+    `exempt`, every host that passes SPF is exempt, even if its domain sends spam. With either value, a sender on your
+    allowlist is greylisted if its mail fails SPF. With `off`, the node does not look up SPF.
     """
     clients: Literal["all", "suspicious"] = "all"
-    """This says which clients are greylisted.
+    """This setting says which clients are greylisted.
 
-    With `all` every client is. With `suspicious` only those are that have no verified name, have a dial-up name, or are
-    listed in a zone of `dnsbl`.
+    With `all`, every client is greylisted. With `suspicious`, a client is greylisted only if it has no verified name,
+    has the name of an access line, or is listed in a zone of `dnsbl`.
     """
     dnsbl: Annotated[str, _check_zones] = ""
     """These are the zones of DNS block lists, separated by commas.
 
-    A client that one of them lists is suspicious, and gains nothing by SPF.
+    A client that is listed in one of these zones counts as suspicious, and an SPF pass does not help it.
     """
     exempt_providers: bool = True
     """If true, mail from the hosts of large providers passes at once."""
     exempt_roles: bool = True
     """If true, mail to postmaster@ and abuse@ passes at once."""
     inherited: Annotated[str, _check_schemes] = ""
-    """`greylist move-in` sets this, so that checks also look up the keys of previous greylisters.
+    """`greylist move-in` sets this value, so that checks also find the records of your previous greylister.
 
-    Each item names a kind of key, its two prefix lengths, and the Unix time at which the look-ups end.
+    You do not have to set it yourself. Each item names a kind of key, its IPv4 and IPv6 prefix lengths, and the Unix
+    time at which the node stops looking for such keys.
     """
     access_line_delay: SecondsOrZero = 25 * MINUTE
     """A new triplet waits for this many seconds if its client has the name of an access line (`dsl`, `dynamic`).
 
-    The wait is cut to half the `window`, but is never shorter than `delay`. The value 0, or a `delay` below a minute,
-    turns this off.
+    The wait is at most half of `window`, but is never shorter than `delay`. The value 0 turns the longer wait off, and
+    so does a `delay` below a minute.
     """
 
     def __post_init__(self) -> None:
