@@ -126,6 +126,7 @@ nav:
           - python/workers.md
           - python/configuration.md
           - python/leases.md
+          - python/notifications.md
           - python/mail.md
           - python/extensions.md
           - python/status-page.md

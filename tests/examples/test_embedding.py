@@ -1,8 +1,20 @@
-"""docs/python/embed.md and state-machines.md: every program runs and does what the pages say."""
+"""The pages of docs/python about a node in a program: every program runs and does what its page says.
+
+Each page gets names of its own, so a program fails if it uses a name that only another page defines.
+"""
 
 from __future__ import annotations
 
 import re
+import shlex
+import ssl
+import subprocess
+import sys
+import tempfile
+import textwrap
+from collections.abc import Callable
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -18,19 +30,27 @@ from tests.support.local_host import LocalHost
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-PAGES = [ROOT / "docs" / "python" / "embed.md", ROOT / "docs" / "python" / "state-machines.md"]
-JOIN, TESTS = "raftcluster.join(", "raftcluster.testing"
-"""What the programs that do not run in the first host's process contain."""
+JOIN = "raftcluster.join("
+"""Only the program for the second host contains this."""
 
 
-def programs() -> list[str]:
-    text = "".join(page.read_text() for page in PAGES)
-    return re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+@pytest.fixture(autouse=True)
+def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the temporary directories of the programs in the test's directory."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
-def program(part: str) -> str:
-    """The one program that contains `part`."""
-    (found,) = [each for each in programs() if part in each]
+def text_of(page: str) -> str:
+    return (ROOT / "docs" / "python" / f"{page}.md").read_text()
+
+
+def programs(page: str) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```", text_of(page), re.MULTILINE | re.DOTALL)
+
+
+def program(page: str, part: str) -> str:
+    """Return the one program of the page that contains `part`."""
+    (found,) = [each for each in programs(page) if part in each]
     return found
 
 
@@ -42,55 +62,131 @@ def run(source: str, names: dict[str, Any], **replaced: str) -> None:
     exec(compile(source, "a program of the documentation", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
 
 
-def test_the_programs_run_from_top_to_bottom(tmp_path: Path) -> None:
-    names: dict[str, Any] = {"__name__": "embedder"}
-    port, policy, smtp = map(str, free_ports(3))
-    here = {"/var/lib/mail-gateway": str(tmp_path / "node"), "9777": port, "10023": policy, "10026": smtp}
-    here["HOUR = "] = "HOUR = 10**6 * "  # no hour ends during the test
-    try:
-        for each in programs():
-            if JOIN not in each and TESTS not in each:
-                run(each, names, **here)
-            if "def is_enabled" in each:
-                eventually(lambda: names["is_enabled"](names["FEATURES"][0]), what="the feature is enabled")
-    finally:
-        if "node" in names:
-            names["node"].close()
-    assert (names["verdict"].action, names["bounce"].action, names["answer"][:9]) == ("defer", "defer", "450 4.2.0")
-    assert names["settings"].threshold == 6.5 and names["revision"] > 0
-    assert names["text"] == "the signature update failed" and names["fence"] > 0
-    assert (names["left"], names["rows"]) == (40, 1)
-    assert names["outcome"] == "quarantine-failed"
-    assert names["asked"].action == "defer" and not names["asked"].degraded
-    assert names["service"].node.closed
+def printed_in_comments(source: str) -> list[str]:
+    """Return the output that a program promises in the comments after its calls of `print`."""
+    return re.findall(r"^ *print\(.*\)  # (.*)$", source, re.MULTILINE)
+
+
+def in_the_first_block(page: str) -> str:
+    """Return the page's first program, with the other blocks appended to its `with` block."""
+    first, *others = programs(page)
+    return first + textwrap.indent("".join(others), "    ")
+
+
+def test_a_node_is_created_and_opened(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    source = "".join(each for each in programs("embed") if JOIN not in each)
+    (port,) = free_ports(1)
+    run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
+    assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 
 def test_a_second_host_joins(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Cluster(tmp_path, 1) as cluster:
         (first,) = cluster.nodes.values()
-        names: dict[str, Any] = {
-            "token": first.members.invite("mx2.example.org"),
-            "PRODUCT": first.members.list()[0].product,
+        here = {
+            "/var/lib/shop": str(tmp_path / "second"),
+            "shop/4.2": first.members.list()[0].product,
+            '"app1.example.org", 9777': f'"127.0.0.1", {cluster.ports[0]}',
+            "9777": str(port),
         }
-        run("import raftcluster", names)
-        names["DIRECTORY"] = str(tmp_path / "second")
-        run(program(JOIN), names, **{'"mx1.example.org", 9777': f'"127.0.0.1", {cluster.ports[0]}', "9777": str(port)})
+        names: dict[str, Any] = {}
+        run(program("embed", JOIN), names, **here)
+        names["join_the_cluster"](first.members.invite("app2.example.org"))
         with Node.open(tmp_path / "second", ready_seconds=60.0) as second:
             eventually(lambda: len(second.status()["voters"]) == 2, what="the second host votes")
 
 
-def test_the_test_passes() -> None:
+@pytest.mark.parametrize(
+    ("page", "first_lines"),
+    [("configuration", []), ("leases", ["scanning invoices", "scanning letters"]), ("notifications", [])],
+)
+def test_the_page_prints_what_it_says(page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    source = in_the_first_block(page)
+    run(source, {"__name__": "embedder"})
+    assert capsys.readouterr().out.splitlines() == first_lines + printed_in_comments(source)
+
+
+def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
+    source = in_the_first_block("mail")
+    (closed_port,) = free_ports(1)
+    names: dict[str, Any] = {"eventually": eventually}
+    logged = '    eventually(lambda: "You have won" in str(list(node.maillog.read())))\n'
+    run(source + logged, names, **{"10026": str(closed_port)})
+    assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
+    assert names["reply"].startswith("450 4.2.0 ")
+    assert names["text"] == "example.org\n"
+
+
+def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
+    run_node, shop = programs("workers")
+    (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", text_of("workers"))
+    (port,) = free_ports(1)
+    monkeypatch.chdir(tmp_path)
+    Path("run_node.py").write_text(run_node.replace("9777", str(port)))
     names: dict[str, Any] = {}
-    run(program(TESTS), names)
-    names["test_a_sender_that_has_waited_passes_at_another_host"]()
+    run(shop, names)
+    with subprocess.Popen([sys.executable, "run_node.py"], stdout=subprocess.PIPE, text=True) as node:
+        try:
+            assert node.stdout is not None
+            assert node.stdout.readline() == "ready\n"
+            assert names["application"]({}, lambda *_: None) == [b"hello\n"]
+            subprocess.run([sys.executable, "-m", "raftcluster.cli", *shlex.split(command)[1:]], check=True)
+            assert names["application"]({}, lambda *_: None) == [b"welcome\n"]
+        finally:
+            names["worker"].close()
+            node.terminate()
+    assert node.returncode == 0
+    assert not Path("workers.sock").exists()
+
+
+def test_the_status_page_is_served_with_its_card() -> None:
+    port, web = map(str, free_ports(2))
+    pages: list[str] = []
+
+    def look_at_the_page(prompt: str) -> None:
+        context = ssl.create_default_context(cafile=f"{names['directory']}/web/certificate.pem")
+        with closing(HTTPSConnection("127.0.0.1", int(web), context=context, timeout=30)) as connection:
+            connection.request("GET", "/")
+            pages.append(connection.getresponse().read().decode())
+
+    names: dict[str, Any] = {"input": look_at_the_page}
+    run("".join(programs("status-page")), names, **{"9777": port, "9778": web})
+    assert names["token"]
+    assert ['id="size-members"' in page for page in pages] == [False, True]
+
+
+def test_the_test_with_a_counter_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The program is a module in a file, as on the page, so that the replay can import its class."""
+    (tmp_path / "test_visits.py").write_text(program("testing", "class Visits"))
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        __import__("test_visits").test_the_count_survives_the_loss_of_a_host()
+    finally:
+        sys.modules.pop("test_visits", None)
+
+
+def test_the_test_with_the_fixture_passes(raft_cluster: Callable[..., testing.Cluster]) -> None:
+    names: dict[str, Any] = {}
+    run(program("testing", "(raft_cluster)"), names)
+    names["test_a_sender_that_has_waited_passes_at_another_host"](raft_cluster)
+
+
+def test_the_state_machine_runs_and_its_feature_is_enabled(capsys: pytest.CaptureFixture[str]) -> None:
+    source = "".join(programs("state-machines"))
+    (port,) = free_ports(1)
+    here = {"9777": str(port), "HOUR = ": "HOUR = 10**6 * "}  # No hour ends during the test.
+    enabled = "    eventually(lambda: is_enabled(node, FEATURE))\n"
+    run(source + enabled, {"__name__": "embedder", "eventually": eventually}, **here)
+    assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 
 @pytest.fixture
 def limits() -> Any:
     """The page's state machine."""
     names: dict[str, Any] = {"__name__": "embedder"}
-    definition, _, _ = program("class Limits:").partition("\nnode = ")
+    definition, _, _ = program("state-machines", "class Limits:").partition("\ndirectory = ")
     run(definition, names)
     return names["Limits"]
 
@@ -113,7 +209,7 @@ def test_the_limit_is_per_user_and_hour(limits: Any) -> None:
 def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
     host, names = LocalHost([limits()]), {"Node": Node}
     host.entry("limits", [["take", f"user{number}", 1, 100] for number in range(1_100)])
-    run(program("def count(").partition("\nrows = ")[0], names)
+    run(program("state-machines", "def count(").partition("\nwith ")[0], names)
     assert names["count"](host) == 1_100
 
 

@@ -42,7 +42,8 @@ def importable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "watchdog", watchdog)
 
 
-def run(code: str, **names: object) -> dict[str, Any]:
+def run(code: str) -> dict[str, Any]:
+    names: dict[str, Any] = {}
     exec(code, names)  # noqa: S102 - it is the page's own code
     return names
 
@@ -127,10 +128,11 @@ def test_the_test_of_the_page_passes() -> None:
 def test_the_service_of_the_page_runs_and_its_backup_is_restored(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "old", cluster="jobs", node="mx1", listen=first, firewall=False)
-    run(SERVICE, DIRECTORY=tmp_path / "old")
+    run(SERVICE.replace("/var/lib/jobs", str(tmp_path / "old")))
     with Node.open(tmp_path / "old", extensions=[Watchdog]) as node:
         node.backup(tmp_path / "backup")
-    run(RESTORE, NEW_DIRECTORY=tmp_path / "new", BACKUP=tmp_path / "backup", ADDRESS=second)
+    restore = RESTORE.replace("127.0.0.1:9777", second).replace("/var/lib/jobs", str(tmp_path / "new"))
+    run(restore.replace("/var/backups/jobs", str(tmp_path / "backup")))
     with Node.open(tmp_path / "new", extensions=[Watchdog]) as node:
         assert Jobs(node).runs["backup"].host == "mx1"
 
