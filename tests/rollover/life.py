@@ -25,6 +25,8 @@ from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Cluster, Served, retried
 
 LOOK_SECONDS = 0.1
+DELAY_SECONDS = 86_400
+"""The same triplets must wait during the whole run, because a pass counts as an answer without the cluster."""
 
 
 @dataclass(slots=True)
@@ -83,6 +85,7 @@ def live(
             spans.append(_lived("quiet", members, lambda: _pass(quiet_s)))
 
         eventually(cluster.settled, SECONDS, "quiet")
+        retried(lambda: members[0].client.greylist.configure({"delay": DELAY_SECONDS}), "a long delay")
         with Load(members, per_second, folder) as load:
             do("quiet", lambda: _pass(quiet_s))
             for _ in range(rounds):
