@@ -42,7 +42,7 @@ _MAIL_FIRM: Final = re.compile(r"mail|smtp|^[^.]*mx\.")
 _SERIAL: Final = re.compile(r"(?<!ptr)(?<![0-9])[0-9]{4}|(?=[a-f]*[0-9])[0-9a-f]{8}|[0-9]+[-._][0-9]+[-._][0-9]+")
 
 
-def is_dial_up(name: str | None, client: str) -> bool:
+def is_generic_name(name: str | None, client: str) -> bool:
     """Return True if a provider has generated this name for a customer's line or rented host.
 
     `client` is the IP address. The result is False for a client without a name.
@@ -52,12 +52,12 @@ def is_dial_up(name: str | None, client: str) -> bool:
 
 
 def depends_on_address(name: str | None) -> bool:
-    """True if `is_dial_up` and `pool_of` may differ between the clients of this name."""
+    """True if `is_generic_name` and `pool_of` may differ between the clients of this name."""
     return _is_generated(name) is None
 
 
 def is_access_line(name: str | None) -> bool:
-    """True for a dial-up name with a word such as `dsl`: no mail server is expected there."""
+    """True for a generic name with a word such as `dsl`: no mail server is expected there."""
     return bool(_ACCESS.search(_split(name)[0]))
 
 
@@ -77,9 +77,9 @@ def is_rented_host(name: str | None) -> bool:
 def pool_of(name: str | None, client: str) -> str:
     """Return the registered domain of a verified name, such as `google.com`.
 
-    The result is empty for a dial-up name, and for a client without a name, which Postfix calls `unknown`.
+    The result is empty for a generic name, and for a client without a name, which Postfix calls `unknown`.
     """
-    return "" if is_dial_up(name, client) else _split(name)[1]
+    return "" if is_generic_name(name, client) else _split(name)[1]
 
 
 def load_suffixes() -> None:
@@ -89,7 +89,7 @@ def load_suffixes() -> None:
 
 @lru_cache(maxsize=_RECENT_NAMES)
 def _is_generated(name: str | None) -> bool | None:
-    """`is_dial_up` by the name alone; None if that holds only for a client whose address is in the name."""
+    """`is_generic_name` by the name alone; None if that holds only for a client whose address is in the name."""
     host, organisation = _split(name)
     if _ACCESS.search(host):
         return True

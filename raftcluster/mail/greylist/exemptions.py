@@ -9,7 +9,7 @@ import tomllib
 from importlib.resources import files
 from typing import Final
 
-from raftcluster.mail.greylist.client_names import is_dial_up
+from raftcluster.mail.greylist.client_names import is_generic_name
 from raftcluster.mail.greylist.machine.settings import Settings
 
 ROLE: Final = "role"
@@ -24,7 +24,7 @@ EXPLANATIONS: Final = {
     UNSUSPICIOUS: "only suspicious clients are greylisted (setting clients)",
 }
 NO_NAME: Final = "the client has no verified name"
-DIAL_UP: Final = "the client has the name of a dial-up line"
+GENERIC_NAME: Final = "the client has a generic name, as of an access line or a rented host"
 
 TEXT: Final = files("raftcluster.mail.greylist").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)
@@ -52,7 +52,7 @@ def is_provider_record(domain: str) -> bool:
 
 
 def suspicion(client_name: str | None, client: str) -> str:
-    """NO_NAME, DIAL_UP, or empty for the name of a mail server."""
+    """NO_NAME, GENERIC_NAME, or empty for the name of a mail server."""
     if not client_name or client_name == "unknown":
         return NO_NAME
-    return DIAL_UP if is_dial_up(client_name, client) else ""
+    return GENERIC_NAME if is_generic_name(client_name, client) else ""

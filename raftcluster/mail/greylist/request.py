@@ -151,7 +151,7 @@ class CheckRequest:
         pool = pool_of(mail.client_name, self.client) if mail.client_name else ""
         if not pool and mail.client_name and must_wait_longer(mail.client_name):
             self.is_access_line = True
-        # Bots have no verified name, or a dial-up name. A caller that gives none at all does not know.
+        # Bots have no verified name, or a generic name. A caller that gives none at all does not know.
         may_pass = self.sender and not self._must_wait and (pool or mail.pool or not mail.client_name)
         sender = service = self.sender
         _, recipient, domain, mailbox, has_spellings = self._forms

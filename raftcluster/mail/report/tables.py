@@ -67,7 +67,7 @@ def report_tables(report: GreylistReport) -> WordedReport:
         ),
         _stopped(
             "Never came back: other clients",
-            "These have no verified name, or that of a dial-up line or a rented host.",
+            "These have no verified name, or that of an access line or a rented host.",
             report["stopped_others"],
         ),
         ReportTable(

@@ -12,7 +12,7 @@ import pytest
 
 from raftcluster.mail.greylist import postfix_log
 from raftcluster.mail.greylist.addresses import mailbox_of, plain_address, service_of, simple_sender
-from raftcluster.mail.greylist.client_names import is_dial_up, must_wait_longer, pool_of
+from raftcluster.mail.greylist.client_names import is_generic_name, must_wait_longer, pool_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
 from raftcluster.mail.greylist.postfix_log import read_outgoing
 
@@ -24,7 +24,8 @@ o1.ptr1234.|shop.example o19851100x31.outbound-mail.|sendgrid.net m100-31.|mailg
 sonic301-21.consmr.mail.ne1.|yahoo.com mta-51-100-31.|sparkpostmail.com mout.|gmx.net hermes.|firm.co.uk |firm.co.uk
 out3.pool.|bigmail.example mx0a-001b2d01.|pphosted.com resqmta-a2p-658918.sys.|comcast.net esa1.hc3370-68.|iphmx.com
 |dynamics.co.uk |cable.com.au""".split()
-DIAL_UP = """pc633641f.dip0.t-ipconnect.de c-198-51-100-31.hsd1.ca.comcast.net ec2-198-51-100-31.compute-1.amazonaws.com
+GENERIC_NAMES = """pc633641f.dip0.t-ipconnect.de c-198-51-100-31.hsd1.ca.comcast.net
+ec2-198-51-100-31.compute-1.amazonaws.com
 ec2-198-51-100-31.eu-west-1.compute.amazonaws.com 31.100.51.198.bc.googleusercontent.com \
 static.31.100.51.198.clients.your-server.de
 vps-1a2b3c4d.vps.ovh.net vmi123456.contaboserver.net li123-45.members.linode.com srv123456.hstgr.cloud \
@@ -55,8 +56,8 @@ def test_a_pool_is_the_registered_domain() -> None:
 
 
 def test_generated_names_are_no_pool() -> None:
-    assert [name for name in DIAL_UP if pool_of(name, CLIENT) or not is_dial_up(name, CLIENT)] == []
-    assert is_dial_up("c27.town.isp.example", "192.0.2.7")
+    assert [name for name in GENERIC_NAMES if pool_of(name, CLIENT) or not is_generic_name(name, CLIENT)] == []
+    assert is_generic_name("c27.town.isp.example", "192.0.2.7")
     assert not any(pool_of(name, CLIENT) for name in (None, "", "unknown", "co.uk", "a..b", CLIENT, "\udc80.example"))
 
 
