@@ -140,7 +140,8 @@ class ConfigReconciler:
     def troubles(self) -> dict[str, str]:
         """Alarms by code."""
         problems = "; ".join(each.problem for each in list(self._targets) if each.problem)
-        text = f"the configuration is not applied: {problems} (correct the value or the cause; it is tried again)"
+        remedy = "correct the value or fix the cause; the node tries again by itself"
+        text = f"the configuration is not applied: {problems} ({remedy})"
         return {"config": text} if problems else {}
 
     def wake(self) -> None:

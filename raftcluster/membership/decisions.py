@@ -64,19 +64,19 @@ So a clock that keeps jumping leaves time for other work.
 POSTDATED: Final = (
     "this node's certificate is not valid yet: a clock was ahead when it was made, or this host's is behind. "
     "Hosts cannot join, and older versions cannot link. "
-    "Check the clocks; it is renewed once a majority of the members runs"
+    "Check the clocks; the certificate is renewed once a majority of the members runs"
 )
 GATHER_MS: Final = 3_000
 """A generation with a joiner waits this long for other invited hosts, so that hosts installed together share one
 generation."""
 ISOLATED_ALARM_SECONDS: Final = 15.0
 ISOLATED_ALARM: Final = (
-    "this node is linked with less than a majority of the members. If they are down: start them. "
-    "If this node has another address than before, or they have: "
-    "on a member, raftcluster members move NAME HOST:PORT, so that firewalls let it in. "
-    "If the cluster was destroyed: raftcluster destroy --tombstone FILE, "
-    "with a file that its other hosts keep beside their data directories (DIR-destroyed). "
-    "If they refuse its links: mend what the log names. If a majority is gone for good: raftcluster recover"
+    "this node is linked with less than a majority of the members. If the other members are down, start them. "
+    "If the address of a member has changed, run raftcluster members move NAME HOST:PORT on another member, "
+    "so that the firewall rules admit that address. "
+    "If the cluster was destroyed, copy the tombstone from the folder DIR-destroyed beside the data directory "
+    "of another host, and run raftcluster destroy --tombstone FILE here. "
+    "If the other members refuse this node, its log says why. If a majority is gone for good: raftcluster recover"
 )
 RENAMED: Final = (
     "the product of this cluster is {!a}, this node runs {!a}. If the product was renamed: "
@@ -178,7 +178,10 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
             if each.number in local.requests or me.node_id in view.standing:
                 actions.append(StoreGeneration(each.number, each.root, certificate))
             else:
-                text = f"the key of generation {each.number} is not on this node's disk: join again"
+                text = (
+                    f"the private key for this node's certificate of generation {each.number} is not on its disk: "
+                    "stop the node, run raftcluster rejoin, and start the node again"
+                )
                 actions.append(Alarm("key-lost", text))
     use = _use(view, active, local)
     if use.present not in local.stored:
@@ -272,8 +275,11 @@ def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Ac
         voters = view.head.content().voters
         if not is_endorsed(voters, list(coming.endorsements)):
             missing = sorted(view.members[each].name for each in voters if each not in coming.endorsements)
-            text = f"generation {coming.number} waits for a majority of endorsements; missing: {', '.join(missing)}"
-            text += ". Start them; if they are gone for good: raftcluster recover"
+            text = (
+                "the renewal of the certificates is stuck until a majority of the voters has signed generation "
+                f"{coming.number}; missing: {', '.join(missing)}. "
+                "Start those members; if they are gone for good: raftcluster recover"
+            )
             return [Alarm("endorsements", text)] if late else []
         return [Propose(["switch", coming.number])] if late or view.awaited() <= set(coming.trusted) else []
     late = view.time - coming.switching >= RETIRE_MS

@@ -46,7 +46,9 @@ def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Ac
         signing.append(SignTombstone())
     if not local.endorsed:
         if local.destroying_s >= DESTROY_SECONDS:
-            text = "the cluster is being destroyed, and less than a majority of it has signed the tombstone"
+            text = (
+                "the destruction of the cluster cannot finish until a majority of the voters has signed the tombstone"
+            )
             signing.append(Alarm("destroy-waits", f"{text}: start the members that are down"))
         return signing
     if not local.recorded:

@@ -124,9 +124,10 @@ class RecoveryInquiry(Background):
             for _, (name, statement) in sorted(self._recovered.items())
         ]
         return other_clusters | {
-            "recovered": f"{'; '.join(found)}. This node does not follow: to join that cluster, "
-            "have it invited there and run raftcluster rejoin --invited ADDRESS here, "
-            "or join with an empty data directory; to go on without it, remove it here"
+            "recovered": f"{'; '.join(found)}. This node still belongs to the old cluster. "
+            "To move it to the recovered cluster, invite it there and run raftcluster rejoin --invited ADDRESS here, "
+            "or join with an empty data directory. "
+            "To keep the old cluster instead, remove the recovered member here with raftcluster members remove"
         }
 
     def _run(self) -> None:
@@ -168,7 +169,8 @@ class RecoveryInquiry(Background):
         if statement is None and greeting["cluster"] not in (cluster_id, NO_CLUSTER):  # An empty host replaces itself.
             other_clusters[member.node_id] = (
                 f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. "
-                f"If it was made by mistake, raftcluster destroy it there; {emptied_remedy(member.name)}"
+                f"If that cluster was made by mistake, run raftcluster destroy on that host; "
+                f"{emptied_remedy(member.name)}"
             )
         self._other_clusters = other_clusters
         if statement is not None and member.node_id not in self._recovered:

@@ -98,7 +98,7 @@ class Exclusions:
             if reason := evidence.excluded.get(member):
                 texts.setdefault(reason, []).append(str(_error(name, reason)))
             elif member in evidence.forked and self._replica.me not in evidence.excluded:
-                remedy = REMEDY.format("the one whose changes you give up")
+                remedy = REMEDY.format("each node whose changes you choose to give up")
                 texts.setdefault("forked", []).append(
                     f"{name} and this node have committed different changes, "
                     f"because members were put back to an earlier state ({remedy})"

@@ -84,7 +84,10 @@ def settle_features(directory: DataDirectory, facts: dict[str, Any], features: S
     """Forget the features that a restore has assumed, once the program names its own. Until then, return an alarm."""
     assumed = ", ".join(facts.get(ASSUMED, ()))
     if features is None and assumed:
-        text = f"the restored data needs {assumed}; name what this program supports with features=[...] or --app"
+        text = (
+            f"the restored data needs {assumed}; name the features that this program supports with features=[...], "
+            "or name the program with --app"
+        )
         return _alarm("features", text)
     if facts.pop(ASSUMED, None):
         directory.write_node(facts)

@@ -270,7 +270,7 @@ def test_loss_of_the_quorum_recovery_rejoin_and_destruction(tmp_path: Path) -> N
         cluster.forget(third)
         second.kill()
         eventually(lambda: "no quorum" in run(first.directory, "health").stdout, what="the alarm no-quorum")
-        assert "changes fail" in said(first, "health", code=2)
+        assert "the cluster accepts no changes" in said(first, "health", code=2)
         assert "no-quorum" in said(first, "status").replace(" ", "-")
         assert "no quorum" in said(first, "events")
 

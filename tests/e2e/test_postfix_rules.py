@@ -324,7 +324,7 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
         eventually(lambda: "main.cf, line 3" in run(directory, "health").stdout)
         health = run(directory, "health")
         assert health.returncode == 1
-        assert "mend what `raftcluster postfix check` reports" in health.stdout
+        assert "run `raftcluster postfix check` on that host as the node's user" in health.stdout
 
         Site(tmp_path, "")
         eventually(lambda: run(directory, "health").returncode == 0)

@@ -155,7 +155,9 @@ def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
     world.cut, world.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
     assert world.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
     for text in map(world.text, NAMES):
-        assert "mend its link to mx1" in text and "raftcluster transfer mx2" in text and "recover" not in text
+        assert "repair the network between mx3 and mx1" in text
+        assert "raftcluster transfer mx2" in text
+        assert "recover" not in text
 
 
 @pytest.mark.parametrize(("rate", "words"), [(1, "mx3 is catching up"), (0, "mx3 is not receiving")])
@@ -241,6 +243,7 @@ def test_a_link_that_flaps_is_one_alarm():
     [
         ({"disk": DiskSpace("/data", 50 * limits.MIB, limits.GIB)}, "disk-low mx2", "50 MiB left for /data"),
         ({"troubles": {"config": "not applied"}}, "config mx2", "on mx2: not applied"),
+        ({"troubles": {"storage": "failed: I/O error"}}, "storage mx2", "check the disk of that host"),
         ({"certificate_days": 20}, "certificate-expiring", "expire in 20 days"),
         ({"skews": {"c": -9.0, "a": 0.1}}, "clock mx3", "mx3 is -9.0 s off"),
         ({"unresolved": {"q.invalid": "mx3"}}, "lookup mx2", "q.invalid of member mx3"),

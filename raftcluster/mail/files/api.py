@@ -112,7 +112,7 @@ class SharedFiles:
         if self._writer.waiting() >= FILES_LATE_SECONDS:
             alarms["files-late"] = (
                 f"a write to {self._writer.status['folder']} has not ended within {FILES_LATE_SECONDS:g} s, so this "
-                "host keeps its former files (see dmesg, and whether that file system is frozen)"
+                "host keeps its previous shared tables (look at dmesg, and see whether that file system is frozen)"
             )
         return alarms
 

@@ -24,7 +24,9 @@ from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.status import ClusterOverview
 
-TRAINING: Final = "greylisting is in training, so all mail passes (raftcluster greylist settings training=false)"
+TRAINING: Final = (
+    "greylisting is in training, so all mail passes (to end the training: raftcluster greylist settings training=false)"
+)
 STRANGERS_PASS: Final = f"if one of the two hosts fails, the other lets every stranger pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """The counters of these begin at 0, since a rate misses the first count of a new series."""

@@ -116,7 +116,10 @@ class Exporter(Background):
         """The problem for `Node.status`, once it has lasted for `ALARM_SECONDS`; else empty."""
         failing_since = self._failing_since
         if failing_since is not None and time.monotonic() > failing_since + ALARM_SECONDS:
-            return f"nothing is exported to {self._settings.export}: {self._error or self._state}"
+            return (
+                f"the mail log is not exported to {self._settings.export}: {self._error or self._state} "
+                "(check that the destination runs, and that this host can reach it)"
+            )
         return ""
 
     def close(self) -> None:

@@ -103,7 +103,7 @@ class Watcher(Background):
         if self._failures >= FAILURES:
             self.failure = (
                 f"{cause}; a setting that loses mail would go unnoticed "
-                "(mend what `raftcluster postfix check` reports when the node's user runs it there)"
+                "(run `raftcluster postfix check` on that host as the node's user, and fix what it reports)"
             )
 
     def _check(self, use: PostfixUse) -> str:

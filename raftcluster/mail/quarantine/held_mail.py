@@ -160,12 +160,16 @@ class HeldMail:
             (
                 "left to fetch",
                 tally.to_fetch,
-                "empty no host yet; if the number stays, start the members that are down",
+                "do not empty or replace any host yet; if the number does not fall, start the members that are down",
             ),
             ("on no linked member", tally.away, "start the members that are down"),
-            ("on no member", tally.lost, "start the host that took them with --quarantine, or else discard them"),
+            ("on no member", tally.lost, "start the host that received them with --quarantine, or else discard them"),
             ("damaged on this host", self.copies.damaged(), "no linked member has an intact copy: run `verify`"),
-            ("on this host only", self._only_copies.count(), "keep its disk, and run another member with --quarantine"),
+            (
+                "on this host only",
+                self._only_copies.count(),
+                "keep this host's disk, and run another member with --quarantine",
+            ),
         )
         return "; ".join(
             f"held messages {state}: {count.number}, such as {count.example} ({remedy})"
@@ -206,7 +210,7 @@ class HeldMail:
         if helo == HELO and sockets.is_local(client):
             self._loop = (
                 f"a released message came back and is held again as {ident}: "
-                f"turn the filters off at {sockets.text(self._release)}, then release that one"
+                f"turn off the mail server's filters at {sockets.text(self._release)}, then release {ident}"
             )
 
     def _connect(self) -> smtplib.SMTP:

@@ -45,7 +45,7 @@ def _down(names: Collection[str]) -> ClusterAlarm:
     who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
     text = f"{who} down or unreachable: {_some_names(names)}; the quorum does not depend on observers"
     remedy = (
-        "start them, or check the way to them; "
+        "start their nodes, or check the network path to them; "
         "if one is gone for good, and the voters have a quorum: raftcluster members remove NAME"
     )
     return ClusterAlarm("observers-down", "", text, remedy)

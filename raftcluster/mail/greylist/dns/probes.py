@@ -47,7 +47,8 @@ class Probes:
     def troubles(self, zones: Sequence[str]) -> dict[str, str]:
         """Alarm code -> text."""
         if self.silence:
-            return {"dns": f"greylisting without SPF and DNSBL: {self.silence} (mend that, or give serve --nameserver)"}
+            remedy = "repair this host's resolver, or name a working one with serve --nameserver"
+            return {"dns": f"this node greylists without SPF and block lists: {self.silence} ({remedy})"}
         problems = [f"{blocklists.without_keys(zone)} {problem}" for zone in zones if (problem := self._problem(zone))]
         return {"dnsbl": "; ".join(f"the block list {each}" for each in problems)} if problems else {}
 
