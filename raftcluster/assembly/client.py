@@ -31,7 +31,7 @@ class Client(CoreClient):
     """
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
-        """Describe the connection, which each call makes for itself.
+        """The constructor does not connect. Each call opens a connection of its own.
 
         Args:
             path: The node's control socket, `control.sock` in its data directory. For a member of a group with

@@ -50,7 +50,7 @@ class Service(CoreService[Node]):
         ready_seconds: float = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
-        """Describe the service. Nothing starts before the entry of `with`.
+        """The constructor starts nothing. The service starts when its `with` block is entered.
 
         Args:
             path: The data directory.

@@ -42,7 +42,7 @@ class Worker(CoreWorker):
     def __init__(
         self, path: str | os.PathLike[str], *, timeout: float | None = None, patience: float | None = None
     ) -> None:
-        """Describe the connection, without making it.
+        """The constructor does not connect. The worker connects at its first call.
 
         Args:
             path: The node's worker socket.

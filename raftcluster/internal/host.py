@@ -78,7 +78,7 @@ class Host(Protocol):
     A *request id* has 16 bytes and names one command for ever. If it is used again, the command is not applied again,
     and the caller gets the first result, even if the arguments differ. If the id was first used for another state
     machine, or for another method of an object, the caller gets `Rejected` with the code `id-reused` instead. A node
-    knows the uses in the last 16 MiB of commands, if it has applied them since its start or had them in its log then.
+    makes this check against the last 16 MiB of commands that it has applied since its start or had in its log then.
 
     The cluster keeps the results of its last 65,536 commands. If an older command had ended in `OutcomeUnknown`, a
     retry at the same node ends so again. At another node, or after a restart, the retry is applied again.

@@ -33,7 +33,10 @@ def once(ident: bytes | UUID) -> Iterator[None]:
     The commands that this thread or task proposes in the block get request ids, which are derived from `ident` and from
     their order. So a repetition must make the same calls in the same order. A command that was applied already returns
     its first result, whatever its arguments are now. A command whose id was used for another object or method is not
-    applied, and raises `Rejected` with the code `id-reused`. `Host` says for how long results and uses are kept.
+    applied, and raises `Rejected` with the code `id-reused`.
+
+    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in all. A command that is repeated later
+    than that can be applied again.
 
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 

@@ -458,7 +458,7 @@ class ControlServer(CallServer):
     def __init__(
         self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
     ) -> None:
-        """Describe the socket, which `start` creates.
+        """The constructor does not create the socket. `start` does.
 
         Args:
             node: The node that executes the calls.
@@ -539,7 +539,7 @@ class WorkerServer(CallServer):
         group: str | int | None = None,
         users: Collection[int] | None = None,
     ) -> None:
-        """Describe the socket, which `start` creates.
+        """The constructor does not create the socket. `start` does.
 
         Args:
             node: The node that executes the calls.

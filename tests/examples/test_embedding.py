@@ -120,20 +120,23 @@ def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
-    run_node, shop = programs("workers")
+    visits, run_node, shop = programs("workers")
     (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", text_of("workers"))
     (port,) = free_ports(1)
     monkeypatch.chdir(tmp_path)
     Path("run_node.py").write_text(run_node.replace("9777", str(port)))
+    Path("visits.py").write_text(visits)
+    monkeypatch.syspath_prepend(tmp_path)
     names: dict[str, Any] = {}
     run(shop, names)
+    del sys.modules["visits"]
     with subprocess.Popen([sys.executable, "run_node.py"], stdout=subprocess.PIPE, text=True) as node:
         try:
             assert node.stdout is not None
             assert node.stdout.readline() == "ready\n"
-            assert names["application"]({}, lambda *_: None) == [b"hello\n"]
+            assert names["application"]({}, lambda *_: None) == [b"hello, visitor 1\n"]
             subprocess.run([sys.executable, "-m", "raftcluster.cli", *shlex.split(command)[1:]], check=True)
-            assert names["application"]({}, lambda *_: None) == [b"welcome\n"]
+            assert names["application"]({}, lambda *_: None) == [b"welcome, visitor 2\n"]
         finally:
             names["worker"].close()
             node.terminate()

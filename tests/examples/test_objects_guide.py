@@ -10,6 +10,7 @@ import asyncio
 import re
 import subprocess
 import sys
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,7 +20,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.objects import Queue, named
+from raftcluster.objects import Dict, Queue, Table, named
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
 from tests.support import python_pages
@@ -136,6 +137,7 @@ def test_the_ready_made_objects(load: Load, start: Callable[..., Cluster]) -> No
     node = start(page.Users, page.Blocked, page.Visits, page.Recipients, page.Jobs, page.Errors)[0]
     finish(page, node)
     assert page.quota == 100
+    assert page.users.table.expires("guest") is not None
     assert page.first == "192.0.2.1"
     assert list(page.blocked) == ["192.0.2.2", "192.0.2.7"]
     assert page.count == 1
@@ -152,6 +154,12 @@ def test_the_table_of_mailboxes(load: Load) -> None:
     assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
     assert mailboxes.total("anna") == 7
     assert mailboxes.total("ann") == 0
+
+
+def test_the_single_value(load: Load) -> None:
+    page = load("tables")
+    sales = page.Sales(ObjectHost(page.Sales))
+    assert [sales.sell(3), sales.sell(4)] == [3, 7]
 
 
 def test_the_index(load: Load) -> None:
@@ -187,6 +195,19 @@ def test_a_seat_and_a_repeated_call_count_once(load: Load, limits: ModuleType, s
     with raftcluster.once(page.request):
         assert limits.Limits(node).take("ben", 70) == 90
     assert limits.Limits(node).sent["ben"] == 10
+
+    class LosesTheFirstAnswer:
+        attempts = 0
+
+        def take(self, user: str, count: int) -> int:
+            left: int = limits.Limits(node).take(user, count)
+            self.attempts += 1
+            if self.attempts == 1:
+                raise raftcluster.OutcomeUnknown("the answer was lost", subject="cluster")
+            return left
+
+    assert page.take_with_retries(LosesTheFirstAnswer(), uuid.uuid4(), "carla", 10) == 90
+    assert limits.Limits(node).sent["carla"] == 10
 
 
 def test_the_batch(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
@@ -235,3 +256,68 @@ def test_the_next_versions_read_the_old_rows(load: Load, limits: ModuleType, sta
     assert page.Limits2(node).sent["ben"] == page.Usage(15, messages=2)
     assert page.Users2(node)["anna"] == page.User2(limit=7)
     assert page.Jobs2(node).take().item == ["scan"]
+
+
+def assert_not_enabled(write: Callable[[], object]) -> None:
+    with pytest.raises(raftcluster.Rejected) as refusal:
+        write()
+    assert refusal.value.code == "not-enabled"
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_the_type_of_a_field_changes_while_the_cluster_runs(load: Load) -> None:
+    """This follows the page's three steps, and checks each cell of its table."""
+    page = load("changing-a-class")
+    finish(page, None)
+    old_value = page.Contact("a@example.org", "x,y")
+    new_value = page.Contact2("a@example.org", ["x", "y"])
+
+    with Cluster(3, page.Contacts, mail=False, replay=False) as cluster:
+
+        def restart(number: int, machine: object) -> None:
+            cluster.stop(number)
+            cluster.start(number, machine)
+
+        for number in (0, 1):
+            restart(number, raftcluster.Migration(old=page.Contacts(), new=page.Contacts2()))
+        old = page.Contacts(cluster[0], deadline=SECONDS)
+        new = page.Contacts2(cluster[0], deadline=SECONDS)
+        old.update(dict.fromkeys("abcd", old_value))
+        assert new["a"] == new_value
+        assert_not_enabled(lambda: new.set("refused", new_value))
+        assert old.pop("a") == old_value
+        with pytest.raises(raftcluster.OutcomeUnknown):
+            new.pop("b")
+        assert "b" not in new
+        page.save(cluster.worker(0), "before", new_value)
+        assert page.Contacts(cluster[2], deadline=SECONDS)["before"] == old_value
+
+        restart(2, page.contacts_migration)
+        eventually(lambda: all(cluster[number].schemas()["contacts"] == 2 for number in range(3)))
+        assert new.pop("c") == new_value
+        page.save(cluster[0], "after", new_value)
+        assert_not_enabled(lambda: old.set("refused", old_value))
+        assert old["before"] == old_value
+        with pytest.raises(raftcluster.Rejected, match="from version 2"):
+            old["after"]
+        with pytest.raises(raftcluster.OutcomeUnknown):
+            old.pop("d")
+
+        restart(1, page.Contacts2())
+        contacts = page.Contacts2(cluster[1], deadline=SECONDS)
+        assert dict(contacts.items()) == {"after": new_value, "before": new_value}
+
+
+def test_a_dict_starts_again_with_another_type_of_keys(start: Callable[..., Cluster]) -> None:
+    class Names(Dict[str, str], name="names"): ...
+
+    class Names2(Dict[int, str], name="names", version=2, dropped=["table"]):
+        table = Table(str, key=int, stored_as="table2")
+
+    cluster = start(Names)
+    Names(cluster[0])["a"] = "Anna"
+    cluster.stop(0)
+    node = cluster.start(0, raftcluster.Migration(old=Names(), new=Names2()))
+    eventually(lambda: node.schemas()["names"] == 2)
+    Names2(node)[1] = "Ben"
+    assert dict(Names2(node).items()) == {1: "Ben"}

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import re
 import uuid
 from typing import Any
 
 import pytest
 
 from tests.objects.hosts import ObjectHost
-from tests.support.checkout import ROOT
+from tests.support import python_pages
 
-PAGE = (ROOT / "docs" / "python" / "queue.md").read_text()
-WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE, WHILE_WAITING = python_pages.blocks("queue")
 
 
 def run(source: str, names: dict[str, Any]) -> None:
@@ -82,3 +80,24 @@ def test_an_event_gets_one_job_in_a_day(guide: dict[str, Any]) -> None:
     assert len(webhooks) == 0
     host.advance(86400)
     assert webhooks.send(event, "/paid") == 2
+
+
+def test_a_job_is_ignored_only_while_the_same_job_waits(guide: dict[str, Any]) -> None:
+    run(ONLY_ONCE + WHILE_WAITING, guide)
+    jobs = guide["Reindexing"](ObjectHost(guide["Reindexing"]))
+    assert [jobs.request(folder) for folder in ("inbox", "sent", "inbox")] == [1, 2, 1]
+    assert jobs.get(wait=0).item == "inbox"
+    assert jobs.request("inbox") == 3
+    assert jobs.request("sent") == 2
+
+
+def test_a_slow_consumer_removes_the_item_of_the_second_consumer(guide: dict[str, Any]) -> None:
+    scans = guide["scans"]
+    slow = scans.take(lifetime=60)
+    guide["node"].advance(60)
+    second = scans.take()
+    assert second.id == slow.id
+    assert not scans.fail(slow.id, slow.attempt)
+    assert scans.acknowledge(slow.id)
+    assert not scans.postpone(second.id, second.attempt, 60)
+    assert not scans.acknowledge(second.id)
