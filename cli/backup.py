@@ -210,7 +210,8 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
     FILE may be - for standard input. This host becomes the only member. Start its node with `raftcluster serve`. The
     cluster has a new id and new certificates, so the other hosts have to join it.
 
-    Without --node, this host keeps the name that it has among the members in the backup.
+    Without --node, the node takes the name of the member in the backup that matches this host's name or address. If no
+    member matches, the node is named after the host, and the command prints a warning.
     """
     program = load_app(app)
     if click.get_current_context().get_parameter_source("node_name") is ParameterSource.DEFAULT:

@@ -12,9 +12,9 @@ def two_hosts_note(*, has_mail: bool) -> str:
     """Return what the remaining host can and cannot do when the other one has failed."""
     if has_mail:
         abilities = (
-            "answers Postfix as on_unavailable says, keeps its tables, and releases held mail with --alone, "
-            "but takes no changes and holds no new mail"
+            "greylists, passes or defers mail (you choose with the setting on_unavailable), keeps its tables, "
+            "and releases held mail with --alone, but takes no changes and holds no new mail"
         )
     else:
         abilities = "answers local reads, but takes no changes"
-    return f"if one host fails, the other {abilities}; a third voter mends that (docs/cluster/two-hosts.md)"
+    return f"if one host fails, the other {abilities}; a third voter fixes that (docs/cluster/two-hosts.md)"

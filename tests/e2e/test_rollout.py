@@ -165,7 +165,7 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         code, told, said = site.command("setup", *keyed(newer, "--name", "next", "--lab", *site.names))
         assert code == 0, (told, said)
         assert {str(each["done"]) for each in told["hosts"]} == {"['join', 'start', 'verify']"}
-        assert "two hosts: if one host fails, the other answers Postfix" in said
+        assert "two hosts: if one host fails, the other greylists, passes or defers mail" in said
         settings = json.loads(site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", "--json"))
         assert settings["on_unavailable"] == "local"
         two.said(*destroy, "next", timeout=120)

@@ -105,7 +105,7 @@ def test_members_fail_and_return(page: Page, web: WebClient, cluster: Cluster) -
         expect(page.locator("#alarms")).to_contain_text("Remedy: ")
         second.pause()
         expect(summary).to_contain_text("No quorum")
-        expect(summary).to_contain_text("2 needed. mx1 answers checks as on_unavailable says.")
+        expect(summary).to_contain_text("2 needed. The setting on_unavailable decides whether mail passes at mx1.")
         assert_accessible(page)
         assert first.stop() == 0
         expect(summary).to_contain_text("This node does not answer")

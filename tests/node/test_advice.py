@@ -8,7 +8,7 @@ import pytest
 
 from raftcluster import Node, NodeHealth
 from raftcluster.internal import limits
-from raftcluster.node.alarms.conditions import NodeSample, of_quorum
+from raftcluster.node.alarms.conditions import NodeSample, of_node, of_quorum
 from raftcluster.testing import Cluster
 from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
 from tests.support.helpers import eventually
@@ -58,3 +58,9 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
             eventually(lambda: "raftcluster recover" in remedy(node, "no-quorum"))
         cluster.start(0)
         cluster.start(1)
+
+
+@pytest.mark.parametrize(("code", "advice"), [("firewall", "CAP_NET_ADMIN"), ("maillog", "free space")])
+def test_a_trouble_that_names_only_its_cause_gets_a_remedy(code: str, advice: str) -> None:
+    (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
+    assert advice in found.alarm.remedy

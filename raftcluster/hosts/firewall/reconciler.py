@@ -212,7 +212,7 @@ class FirewallReconciler(Background):
         return NodeTable(self.table, self.port, members, invited)
 
     def _fail(self, error: Refusal) -> None:
-        text = f"the nftables table {self.table} cannot be kept up to date: {error}"
+        text = f"the nftables table {self.table} cannot be kept up to date: {error.message}"
         if self._troubles.get("firewall") != text:
             log.error("%s", text)
             self._note("firewall-failed", table=self.table, reason=str(error))

@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }} has no leader"
-          description: "Its checks are answered as on_unavailable says. Start a majority of the voters, or repair the network."
+          description: "The setting on_unavailable decides whether mail passes at this node. Start a majority of the voters, or repair the network."
 
       - alert: RaftclusterMemberDown
         expr: max by (cluster, member) ((raftcluster_member_linked == 0) and on (cluster, node) (raftcluster_is_leader == 1)) unless on (cluster, member) raftcluster_member_is_observer

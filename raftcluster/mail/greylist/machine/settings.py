@@ -204,7 +204,7 @@ class Settings:
     pools: bool = True
     """If true, the hosts below one organisation's domain count as one client, so any of them may retry a mail.
 
-    This applies only to hosts whose names are verified, and do not look like the names of access lines.
+    This applies only to hosts whose names are verified and not generic.
     """
     known_senders: Literal["address", "domain", "none"] = "address"
     """Once a triplet has passed, similar mail passes without a wait. This setting says which mail is similar.
@@ -216,10 +216,10 @@ class Settings:
     correspondents: bool = True
     """If true, the greylist learns the addresses that local users write to, and lets their answers pass at once."""
     skip_spf: bool = True
-    """If true, mail that passes SPF can be exempt from greylisting.
+    """If false, an SPF pass never exempts mail from greylisting.
 
-    The mail is exempt if the program that asks reports an SPF pass. If the node looks up SPF itself, the setting `spf`
-    says which mail is exempt.
+    If true, the setting `spf` says which mail is exempt. With its default, that is only the mail of large providers.
+    A Python program can also exempt a mail by passing `spf_pass=True` with its check. Postfix reports no SPF results.
     """
     privacy: bool = False
     """If true, triplets are stored only as hashes.
@@ -228,7 +228,10 @@ class Settings:
     log still has the addresses.
     """
     lab: bool = False
-    """This setting is accepted for compatibility. A `delay` below a minute turns it on."""
+    """If true, `delay` may be shorter than a minute.
+
+    You do not have to set it, because setting such a `delay` turns it on.
+    """
     spf: Literal["pool", "exempt", "off"] = "pool"
     """This setting says how the node uses SPF look-ups.
 
@@ -240,7 +243,7 @@ class Settings:
     """This setting says which clients are greylisted.
 
     With `all`, every client is greylisted. With `suspicious`, a client is greylisted only if it has no verified name,
-    has the name of an access line, or is listed in a zone of `dnsbl`.
+    has a generic name (as access lines and many cloud hosts do), or is listed in a zone of `dnsbl`.
     """
     dnsbl: Annotated[str, _check_zones] = ""
     """These are the zones of DNS block lists, separated by commas.

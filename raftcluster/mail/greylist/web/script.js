@@ -112,7 +112,7 @@ addPart({
     showWaiting();
   },
   memberFacts: ({ rates }) => (rates ? [["Checks a second", number(mean(rates.checks))]] : []),
-  outageNote: (own) => `${own.name} answers checks as on_unavailable says.`,
+  outageNote: (own) => `The setting on_unavailable decides whether mail passes at ${own.name}.`,
   clear() {
     overview = null;
     show("waiting");
