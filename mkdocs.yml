@@ -41,7 +41,7 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
 extra_css:
-  - manual.css
+  - assets/manual.css # docs/site/hooks.py copies this file from its own folder.
 extra:
   generator: false
   polyfills:

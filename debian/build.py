@@ -1,7 +1,8 @@
 """The Debian package: `./run deb [FOLDER]` writes raftcluster_VERSION_ARCH.deb there (by default to dist/).
 
 The package holds the wheelhouse, from which `postinst` makes the virtual environment without a network. The build fills
-the installation's paths into the maintainer scripts beside this file.
+the installation's paths into the maintainer scripts beside this file. The package also holds a man page for each
+command, and the manual as Markdown.
 """
 
 from __future__ import annotations
@@ -12,17 +13,21 @@ import os
 import subprocess
 import sys
 import tempfile
+from datetime import UTC, datetime
 from email.utils import formatdate
 from pathlib import Path
 
-import click
+# The checkout comes last: its raftcluster.egg-info must not hide the installed metadata, which `artefact` reads.
+sys.path.append(str(Path(__file__).parents[1]))
 
+from docs.generators import man_pages
+from docs.site import contents
 from raftcluster import native
 from raftcluster.cli.main import main
 from raftcluster.hosts.deployment import artefact
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import GLIBC, SUMS, WHEELS, Artefact
-from raftcluster.hosts.installation.paths import DIRECTORY, FILES, KEEP_FILES, MARKS, OPTIONS, USER, unit
+from raftcluster.hosts.installation.paths import DIRECTORY, KEEP_FILES, MARKS, OPTIONS, USER, unit
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
@@ -80,14 +85,28 @@ def _fill(tree: Path, pushed: Artefact) -> None:
     _write(tree / OPTIONS[1:], "# Options of `raftcluster serve`, see raftcluster serve --help\nRAFTCLUSTER_OPTIONS=\n")
     for shell, path in COMPLETIONS.items():
         _write(tree / path, _completion(shell))
-    docs = tree / "usr/share/doc/raftcluster"
-    _write(docs / "copyright", COPYRIGHT)
-    _write(docs / "changelog.gz", (ROOT / "CHANGELOG.md").read_text())
-    _write(docs / "changelog.Debian.gz", _changelog(pushed))
-    _write(tree / "usr/share/man/man1/raftcluster.1.gz", _manual(pushed))
+    _add_documents(tree, pushed)
     (tree / "DEBIAN").mkdir()
     for folder in (tree, *(each for each in tree.rglob("*") if each.is_dir())):
         folder.chmod(0o755)
+
+
+def _add_documents(tree: Path, pushed: Artefact) -> None:
+    """Add the manual and the man pages.
+
+    The manual keeps its paths and is not compressed, so its links work, and so do the paths that messages name.
+    """
+    docs = tree / man_pages.MANUAL[1:]
+    _write(docs / "copyright", COPYRIGHT)
+    _write(docs / "changelog.gz", (ROOT / "CHANGELOG.md").read_text())
+    _write(docs / "changelog.Debian.gz", _changelog(pushed))
+    for path in [*contents.own_files(), *contents.linked_paths()]:
+        if (ROOT / path).is_dir():
+            (docs / path).mkdir(parents=True, exist_ok=True)
+        else:
+            _write(docs / path, (ROOT / path).read_bytes())
+    for name, text in man_pages.pages(main, datetime.fromtimestamp(int(EPOCH), UTC).date()).items():
+        _write(tree / "usr/share/man/man1" / f"{name}.gz", text)
 
 
 def _control(pushed: Artefact, tree: Path) -> str:
@@ -105,12 +124,17 @@ Depends: {", ".join(python)}, python3-venv, passwd, libc6 (>= 2.{GLIBC}), libstd
 Recommends: nftables
 Suggests: postfix
 Installed-Size: {size // 1024}
-Description: shared configuration and greylist for several MX hosts
- Several mail servers, one cluster: replicated configuration and greylisting
- through Postfix's policy protocol, over mutual TLS.
+Description: shared greylist for mail servers, replicated objects for Python
+ raftcluster keeps the same data on several hosts, without a database server.
  .
- The program lies in this package as wheels; a virtual environment is made of
- them when it is installed, without a network.
+ Mail servers share one greylist, one quarantine and their lookup tables.
+ Postfix asks the node on its own host through the policy protocol.
+ .
+ Python programs use the library raftcluster to replicate objects of their own.
+ The library is installed in {HOME}/current/venv.
+ .
+ The package holds the program as wheels. The installation makes a virtual
+ environment from these wheels, and needs no network.
 """
 
 
@@ -125,32 +149,6 @@ def _changelog(pushed: Artefact) -> str:
   * Built from artefact {pushed.id}; the changes are in changelog.gz.
 
  -- {MAINTAINER}  {formatdate(int(EPOCH))}
-"""
-
-
-def _manual(pushed: Artefact) -> str:
-    text = main.get_help(click.Context(main, info_name="raftcluster", terminal_width=72))
-    lines = "\n".join("\\&" + line.replace("\\", "\\e").replace("-", "\\-") for line in text.splitlines())
-    return f""".TH RAFTCLUSTER 1 "" "raftcluster {pushed.version}"
-.SH NAME
-raftcluster \\- shared configuration and greylist for several MX hosts
-.SH DESCRIPTION
-.nf
-{lines}
-.fi
-.SH FILES
-.TP
-{OPTIONS}
-Variables of the service: one for each option of raftcluster serve.
-.TP
-{DIRECTORY}
-Data and keys of the node, and the messages in quarantine.
-.TP
-{FILES}
-Tables that all hosts share, for Postfix. They stay after a purge.
-.TP
-{MARKS}
-The mark that this host was a member, which keeps it from founding a second cluster.
 """
 
 

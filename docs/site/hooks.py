@@ -6,9 +6,11 @@ repository/: a Markdown file as it is, a source file as one block of code, and a
 
 from __future__ import annotations
 
+import html
 import json
 import posixpath
 import re
+from itertools import cycle
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
@@ -21,7 +23,9 @@ from docs.site.contents import DOCS, LINK, ROOT, entries, is_in_manual, linked_p
 
 OUTSIDE = "repository"
 PICTURES = (".png", ".svg")
-UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n"
+STYLE = DOCS / "site" / "manual.css"
+SOURCE_SETTINGS = "---\nsearch:\n  exclude: true\nhide: [navigation, toc]\n---\n"
+"""The page of a source file or of a folder is left out of the search, and gets the whole width of the window."""
 SEARCH_STARTER = "assets/instead-of-iframe-worker.js"
 """With "iframe-worker" in this name, the theme's plugin `offline` does not load that library from the internet."""
 SEARCH_STARTER_CODE = """\
@@ -38,10 +42,11 @@ UNUSED_ASSETS = re.compile(r"assets/javascripts/lunr/.*|assets/.*\.map")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the files that links lead to and the script that starts the search, and drop what the site never loads."""
+    """Add the files that links lead to, the style and the start of the search. Drop what the site never loads."""
     linked = linked_paths()
     for path in linked:
         files.append(File.generated(config, _place(path), content=_content(path, linked)))
+    files.append(File.generated(config, f"assets/{STYLE.name}", abs_src_path=str(ROOT / STYLE)))
     [worker] = [file for file in files if re.fullmatch(r"assets/javascripts/workers/search.*\.js", file.src_uri)]
     starter = SEARCH_STARTER_CODE % json.dumps(worker.content_string)
     files.append(File.generated(config, SEARCH_STARTER, content=starter))
@@ -55,6 +60,19 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
     if page.file.generated_by:
         return markdown  # `_content` has changed the links already.
     return _with_links_of_site(markdown, DOCS / page.file.src_uri)
+
+
+def on_page_content(content: str, page: Page, config: MkDocsConfig, files: Files) -> str:
+    """Name the column in each cell of a wide table. On a phone, the style shows these names in place of the head."""
+    return re.sub(r"<table>.*?</table>", lambda table: _with_column_names(table[0]), content, flags=re.DOTALL)
+
+
+def _with_column_names(table: str) -> str:
+    heads = re.findall(r"<th\b[^>]*>(.*?)</th>", table)
+    if len(heads) < 3:
+        return table
+    names = cycle(html.escape(html.unescape(re.sub(r"<[^>]*>", "", head))) for head in heads)
+    return re.sub(r"<td\b", lambda _: f'<td data-column="{next(names)}"', table)
 
 
 def _place(path: Path) -> str:
@@ -98,7 +116,7 @@ def _folder_page(folder: Path, linked: list[Path]) -> str:
     for entry in entries(folder):
         name = f"`{entry.name}/`" if (ROOT / entry).is_dir() else f"`{entry.name}`"
         lines.append(f"* [{name}]({_link(folder, entry)})" if entry in linked else f"* {name}")
-    return UNSEARCHED + "\n".join(lines)
+    return SOURCE_SETTINGS + "\n".join(lines)
 
 
 def _source_page(path: Path) -> str:
@@ -106,4 +124,4 @@ def _source_page(path: Path) -> str:
     lexer = find_lexer_class_for_filename(path.name)
     language = lexer.aliases[0] if lexer else "text"
     fence = "`" * (3 + max(map(len, re.findall("`+", text)), default=0))
-    return f"{UNSEARCHED}# `{path}`\n\n{fence}{language}\n{text.rstrip()}\n{fence}\n"
+    return f"{SOURCE_SETTINGS}# `{path}`\n\n{fence}{language}\n{text.rstrip()}\n{fence}\n"

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from docs.generators import cli_page
+from docs.site.contents import LINK, target
+from raftcluster.cli.main import main
 from tests.e2e.hosts import Hosts
 from tests.e2e.installed import check_libraries, is_deferred, unit_property
 from tests.e2e.machines import Machine, debian
+from tests.support import checkout
 from tests.support.helpers import eventually
 
 HOME = "/usr/lib/raftcluster"
+MANUAL = "usr/share/doc/raftcluster"
 FILES = r"""
 find /etc /usr /opt /var/lib -xdev \( -path /var/lib/dpkg -o -name __pycache__ -o -path '/etc/*-' \) -prune \
     -o -printf '%y %m %u:%g %p %l\n'
@@ -25,6 +31,42 @@ nft list tables
 @pytest.fixture
 def package() -> Path:
     return Path(os.environ["RAFTCLUSTER_PACKAGE"])
+
+
+@pytest.fixture
+def unpacked(package: Path, tmp_path: Path) -> Path:
+    subprocess.run(["dpkg-deb", "--extract", package, tmp_path], check=True)
+    return tmp_path
+
+
+def test_the_description_names_mail_and_the_library(package: Path) -> None:
+    summary = subprocess.check_output(["dpkg-deb", "--field", package, "Description"], text=True).splitlines()[0]
+    assert "mail" in summary
+    assert "Python" in summary
+
+
+def test_man_finds_the_page_of_each_command(unpacked: Path) -> None:
+    man = ["man", "--manpath", str(unpacked / "usr/share/man")]
+    names = [path.replace(" ", "-") for _, path in cli_page.commands(main, "raftcluster")]
+    found = subprocess.check_output([*man, "--where", *names], text=True).splitlines()
+    assert [Path(each).name for each in found] == [f"{name}.1.gz" for name in names]
+    text = subprocess.check_output([*man, "raftcluster-greylist-explain"], text=True)
+    assert "raftcluster greylist explain [OPTIONS] CLIENT SENDER RECIPIENT" in text
+
+
+def test_the_pages_that_messages_name_are_in_the_package(unpacked: Path) -> None:
+    sources = "".join(checkout.sources(*checkout.LIBRARY).values())
+    named = set(re.findall(r"docs/[\w/-]+\.md", sources))
+    assert "docs/mail/report.md" in named
+    assert [path for path in named if not (unpacked / MANUAL / path).is_file()] == []
+
+
+def test_the_links_of_the_manual_work_in_the_package(unpacked: Path) -> None:
+    manual = unpacked / MANUAL
+    pages = [file.relative_to(manual) for file in manual.rglob("*.md")]
+    linked = {target(page, link["path"]) for page in pages for link in LINK.finditer((manual / page).read_text())}
+    assert Path("CHANGELOG.md") in linked
+    assert [path for path in linked if path is not None and not (manual / path).exists()] == []
 
 
 def test_lintian_finds_no_error(package: Path) -> None:
@@ -46,6 +88,7 @@ def test_from_installation_to_purge(suite: str, package: Path, tmp_path: Path) -
         before = set(run(FILES).splitlines())
         assert install() == ("enabled", "inactive"), "without a node nothing starts"
         assert run("dpkg --verify raftcluster; stat -c '%a %U' /var/lib/raftcluster") == "700 raftcluster\n"
+        run(f"test -f /{MANUAL}/docs/index.md; test -f /usr/share/man/man1/raftcluster-serve.1.gz")
         check_libraries(machine, HOME)
         run(f"raftcluster init --name mail --node mx1 --listen {machine.address}:9777; systemctl start raftcluster")
         eventually(lambda: is_deferred(machine))
