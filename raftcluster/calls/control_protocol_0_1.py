@@ -1,4 +1,4 @@
-"""The command protocol of release 920e69e on the control socket, kept for its clients. This module is pure.
+"""The protocol of the control socket in the earliest build of 0.1, kept for its clients. This module is pure.
 
 During a package upgrade, commands of one release reach a node of the other, so nodes and clients both still support it.
 

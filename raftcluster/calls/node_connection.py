@@ -115,7 +115,7 @@ class NodeConnection:
         self._out: list[bytes] = []
         self._transport: asyncio.Transport | None = None
         self._is_0_1 = False
-        """The node has release 920e69e: see `control_protocol_0_1`."""
+        """The node runs the earliest build of 0.1: see `control_protocol_0_1`."""
         self._failure: RaftclusterError | None = None
         """The reason why there is no connection."""
         self._closing = threading.Lock()

@@ -19,7 +19,7 @@ Message = dict[str, Any]
 """A message has the key `type`, and the fields that `check` knows for that type."""
 
 ADDED = ("evidence", "compare", "digests", "alarms", "planned_stop", "prospect")
-"""Release 0.1 (920e69e) does not know these types.
+"""The earliest build of 0.1 does not know these types.
 
 A node's hello announces them in its field `messages`, and each is sent only to peers that have announced it.
 """

@@ -35,8 +35,8 @@ ON_REQUEST: Final = "raftcluster."
 ASSUMED: Final = "assumed_features"
 """This key of node.json lists the program's own features in a backup that was restored without `features`.
 
-Programs written for release 920e69e name no features for a restored cluster. So they are assumed to support these, with
-an alarm, until a program names its features.
+Programs written for the earliest build of 0.1 name no features for a restored cluster. So they are assumed to support
+these, with an alarm, until a program names its features.
 """
 NAMES: Final = 64
 """The maximum number of features that one program supports."""

@@ -78,7 +78,7 @@ class ClientConnection(Receiver):
         self._since = clock()
         """The time at which the connection or the current frame began, or the client stopped reading."""
         self._is_0_1 = False
-        """The client has release 920e69e: see `control_protocol_0_1`."""
+        """The client is of the earliest build of 0.1: see `control_protocol_0_1`."""
         self._unread = 0
         """The number of items that such a client has not read. It does not send MORE."""
 

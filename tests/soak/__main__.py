@@ -8,6 +8,9 @@ replaced, and a node stands still until only a snapshot can help it; each node h
 samples private memory, descriptors, threads, LMDB's maps and files, the log's length and the number of records. It
 compares the last quarter with the second, within the bounds of `growth.BOUNDS`. The exit code is 1 if something has
 grown, if a new triplet passed, or if snapshots and rotations did not take place.
+
+A node's bounded buffers, such as the results and the SMTP transactions that it remembers, fill during the first 150,000
+checks or so. A run that is much shorter than the default therefore reports that memory has grown.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class Nft:
         self._run(["-j", "-f", "-"], json.dumps({"nftables": list(commands)}))
 
     def digest(self, but: str | None = None, *, is_terse: bool = True) -> str:
-        """SHA-256 of `lasting_rules`. That of release 920e69e is not terse: it covers the elements of sets."""
+        """SHA-256 of `lasting_rules`. In the earliest build of 0.1 it is not terse: it covers the elements of sets."""
         rules = lasting_rules(self._list(*(["-t"] if is_terse else []), "list", "ruleset"), but)
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()
 

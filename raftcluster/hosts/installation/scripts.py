@@ -53,7 +53,7 @@ lock() {{
 [ ! -f "$prefix/before" ] || break
     done
 }}
-load_unit() {{ # Release 920e69e reports no readiness, and is active before an upgrade and after a rollback.
+load_unit() {{ # The earliest build of 0.1 reports no readiness, and is active before an upgrade and after a rollback.
     if grep -qx unit "$prefix/before" && [ -f {UNIT} ] && [ -d "$prefix/current" ]; then
         type=notify
         ls "$prefix"/current/venv/lib/*/site-packages/{READINESS} >/dev/null 2>&1 || type=exec

@@ -24,6 +24,6 @@ def to_reply(text: str, seconds: int, recipient: str | bytes) -> str:
 
 
 def to_format(text: str) -> str:
-    """`text` for workers of release 920e69e, which compute `text % seconds`: it has to take exactly one argument."""
+    """Return `text` with exactly one placeholder, because the earliest workers of 0.1 compute `text % seconds`."""
     before, place, after = text.partition("%s")
     return (place or "%.0s").join(part.replace("%r", "").replace("%", "%%") for part in (before, after))

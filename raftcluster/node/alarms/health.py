@@ -91,7 +91,7 @@ def _alarms(status: NodeStatus) -> list[ClusterAlarm]:
         return [
             ClusterAlarm(row["code"], row["subject"], row["text"], row["remedy"]) for row in status["cluster_alarms"]
         ]
-    # A node of release 920e69e knows only its own alarms, and has none for these two conditions.
+    # A node of the earliest build of 0.1 knows only its own alarms, and has none for these two conditions.
     found = [ClusterAlarm(code, status["name"], text) for code, text in status["alarms"].items()]
     if status["leader"] is None:
         found.append(ClusterAlarm("no-quorum", "", "there is no leader"))
