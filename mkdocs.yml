@@ -116,6 +116,7 @@ nav:
           - python/queue.md
           - python/tables.md
           - python/commands.md
+          - python/watching.md
           - python/batches.md
           - python/asyncio.md
           - python/changing-a-class.md

@@ -46,9 +46,12 @@ class Worker(CoreWorker):
 
         Args:
             path: The node's worker socket.
-            timeout: The seconds for each call, in place of its default deadline.
-            patience: The seconds for which a call waits for a node that is down. By default it waits until its
-                deadline.
+            timeout: The seconds for a call such as `config.set`, if you give that call no `deadline`. It has no effect
+                on the handle of a replicated object, so give the handle a deadline: `Visits(worker, deadline=0.3)`.
+                Leases, `propose`, `submit`, `query`, `config.register` and the greylist's checks also keep their own
+                default deadlines.
+            patience: The seconds for which a call waits for a node that is down, before it raises `NotRunning`. This
+                also holds for the calls of a handle. By default a call waits until its deadline.
         """
         super().__init__(path, timeout=timeout, patience=patience)
         self.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)

@@ -22,7 +22,8 @@ LEASE_SECONDS: Final = 15.0
 class Leases:
     """Gives out leases, each of which has at most one holder in the cluster. Programs reach it as `node.lease`.
 
-    A task that is scheduled on every node alike runs on the one that gets the lease. The others get `LeaseHeld`:
+    If several processes schedule the same job, on one host or on several, the process that gets the lease runs the job.
+    The other processes get `LeaseHeld`:
 
         with node.lease("nightly-scan", seconds=30, at_least=600) as lease:
             for mailbox in mailboxes:
@@ -64,8 +65,9 @@ class Leases:
                 `_ . / @ -`, and begins with a letter or digit.
             seconds: The lease's term. If its holder dies, the work stops for at most this long. The lease is renewed
                 after a third of the term.
-            at_least: Others do not get the lease for this many seconds after it was acquired, even if it is released
-                earlier. So a host whose clock is behind does not run a short task again.
+            at_least: The lease stays taken for this many seconds after it was acquired, even if it is released earlier.
+                Until then, even the process that has released it cannot acquire it again. So a process that starts a
+                little late does not run a short job a second time.
             wait: The seconds for which `acquire` and `with` wait while another holder has the lease, or while the
                 cluster does not answer.
             on_lost: It is called with the reason if the lease is lost while it is held. That happens at most 0.9 of the
@@ -87,7 +89,7 @@ class Leases:
     def list(self, *, consistency: Consistency = "local") -> list[Tenure]:
         """Return the leases that are held, in the order of their names.
 
-        Those that were released, but are still kept from others by `at_least`, are among them.
+        The list includes a lease that was released, if its `at_least` has not passed yet.
 
         Raises:
             Unavailable: The node cannot give this `consistency`.

@@ -185,7 +185,8 @@ class Lease:
                 `wait` that was given to `node.lease`.
 
         Returns:
-            True if the lease is held now. False if another holder has it, or if it was granted too late to be of use.
+            True if the lease is held now. False if another holder has it, if the `at_least` of its last holder has not
+            passed, or if it was granted too late to be of use.
 
         Raises:
             Unavailable: There is no quorum at the end of the wait, or the node or worker was closed.
@@ -205,7 +206,7 @@ class Lease:
                 raise
 
     def release(self) -> bool:
-        """Give the lease up, so that others can have it once `at_least` has passed.
+        """Give the lease up, so that it can be acquired again once `at_least` has passed.
 
         Without a quorum this raises nothing, and the lease ends with its term.
 
@@ -269,7 +270,8 @@ class Lease:
             caller = "task" if isinstance(_current_caller(), asyncio.Task) else "thread"
             text = f"{self.name} is held by this {caller} already"
             raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
-        raise LeaseHeld(f"{self.name} is held by another", subject=self.name, remedy="leave the work to the holder")
+        text = f"{self.name} is held by another holder, or was released and its at_least has not passed yet"
+        raise LeaseHeld(text, subject=self.name, remedy="skip the work, or pass wait= to wait for the lease")
 
     def _loss_to_raise(self) -> LeaseLost | None:
         """Return the error for the end of a `with` block, if the lease is strict and has ended without a release."""

@@ -54,7 +54,7 @@ _COUNT: Final = b"count"
 
 
 class LeaseHeld(Rejected):
-    """Another holder has the lease, or released it so recently that it is still kept from others."""
+    """The lease has a holder, or it was released and its `at_least` has not passed yet."""
 
     code = "lease-held"
 

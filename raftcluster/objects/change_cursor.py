@@ -54,7 +54,7 @@ class ChangeCursor:
     def _read(self, tables: ReadTables, time: int) -> list[tuple[int, bytes, bytes | None]]:
         changes = ObjectRows(tables, time).changes(self._prefix, self._reached, PAGE)
         if changes is None:
-            text = f"the changes of {self._table} behind number {self._reached} are no longer kept"
+            text = f"the changes of {self._machine}.{self._table} after number {self._reached} are no longer kept"
             raise FellBehind(text, subject=self._table, remedy="watch again, then read the table")
         return changes
 

@@ -425,9 +425,9 @@ class Queue(Replicated, Generic[V]):
     @added
     @command
     def retry(self, id: int) -> bool:
-        """Make a dead letter ready again, with as many attempts as it had at first. No `bound` applies.
+        """Make a dead letter ready again, and grant it `max_attempts` more attempts. No `bound` applies.
 
-        The item keeps its id and its priority, and the `attempt` of its deliveries counts on.
+        The item keeps its id and its priority. The `attempt` of its deliveries continues from its last value.
 
         Returns:
             True if the item is ready now, and False if no dead letter has this id.

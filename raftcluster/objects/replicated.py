@@ -52,7 +52,7 @@ class Replicated:
     schema: int
     """The `version=` of the class."""
     tables: Sequence[str] = TABLES
-    """The stored tables of the state machine. All of the class's `Table`s share them."""
+    """The names under which the node stores the object's data. They are not your `Table`s, and you do not set them."""
     _has_methods = True
     """Each command begins with the name of its method, so that a request id answers for no other."""
     _takes_batches = True

@@ -55,8 +55,9 @@ class Watch(Generic[K, V]):
     It ends when it is closed, when its `with` block is left, or when its node closes. The watch of a worker continues
     after a restart of the node.
 
-    From a table's first watch on, the cluster keeps its last 10,000 changes, up to 16 MiB. A reader that trails by more
-    gets `FellBehind`.
+    From a table's first watch on, the cluster keeps its last 10,000 changes, up to 16 MiB. If the next change that the
+    watch needs is no longer kept, the iteration raises `FellBehind`. Then open another watch without `since`, and
+    afterwards read the whole table.
     """
 
     def __init__(self, watched: WatchedKeys, items: Iteration[Value]) -> None:

@@ -32,6 +32,8 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 JOIN = "raftcluster.join("
 """Only the program for the second host contains this."""
+STARTS = "class Starts("
+"""Only the program that counts its starts contains this."""
 
 
 @pytest.fixture(autouse=True)
@@ -74,10 +76,18 @@ def in_the_first_block(page: str) -> str:
 
 
 def test_a_node_is_created_and_opened(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    source = "".join(each for each in programs("embed") if JOIN not in each)
+    source = "".join(each for each in programs("embed") if JOIN not in each and STARTS not in each)
     (port,) = free_ports(1)
     run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
     assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
+
+
+def test_a_single_node_keeps_its_data(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (port,) = free_ports(1)
+    here = {'"data"': repr(str(tmp_path / "data")), "9777": str(port)}
+    for _ in range(2):
+        run(program("embed", STARTS), {"__name__": "embedder"}, **here)
+    assert capsys.readouterr().out == "1\n2\n"
 
 
 def test_a_second_host_joins(tmp_path: Path) -> None:
@@ -160,12 +170,14 @@ def test_the_status_page_is_served_with_its_card() -> None:
     assert ['id="size-members"' in page for page in pages] == [False, True]
 
 
-def test_the_test_with_a_counter_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_tests_with_a_counter_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
-    (tmp_path / "test_visits.py").write_text(program("testing", "class Visits"))
+    (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
     monkeypatch.syspath_prepend(tmp_path)
     try:
-        __import__("test_visits").test_the_count_survives_the_loss_of_a_host()
+        module = __import__("test_visits")
+        module.test_the_count_survives_the_loss_of_a_host()
+        module.test_a_host_that_is_cut_off_cannot_count()
     finally:
         sys.modules.pop("test_visits", None)
 

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.objects import Dict, Queue, Table, named
+from raftcluster.objects import Dict, Queue, Table, named, rows
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
 from tests.support import python_pages
@@ -217,14 +217,35 @@ def test_the_batch(load: Load, limits: ModuleType, start: Callable[..., Cluster]
     assert [type(each) for each in page.refused] == [limits.OverLimit]
 
 
-def test_the_tasks_and_the_watch(
+def test_the_watch_continues(load: Load, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]) -> None:
+    page = load("watching")
+    finish(page, start(page.Prices)[0])
+    assert capsys.readouterr().out == "tea 3 False\ncoffee\n"
+
+
+def test_the_copy_recovers_when_its_watch_falls_behind(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows, "OBJECT_CHANGES", 2)
+    page = load("watching")
+    prices = page.Prices(ObjectHost(page.Prices))
+    prices["tea"] = 3
+    copies = page.follow(prices)
+    assert next(copies) == {"tea": 3}
+    del prices["tea"]
+    assert next(copies) == {}
+    prices.update({"a": 1, "b": 2, "c": 3})
+    assert next(copies) == {"a": 1, "b": 2, "c": 3}
+    prices["a"] = 0
+    assert next(copies) == {"a": 0, "b": 2, "c": 3}
+    copies.close()
+
+
+def test_the_tasks(
     load: Load, limits: ModuleType, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = load("asyncio")
     kind = named(Queue[str], "jobs")
     node = start(limits.Limits, kind)[0]
     finish(page, node)
-    assert capsys.readouterr().out == "carla 1 False\n"
     assert asyncio.run(page.handle("dora")) == 1
 
     jobs = kind(node)

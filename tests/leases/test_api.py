@@ -326,6 +326,13 @@ def test_only_the_holding_thread_is_told_that_it_holds_the_lease(leases: Leases)
             raise AssertionError("two have it")
 
 
+def test_the_former_holder_is_told_of_at_least(leases: Leases) -> None:
+    with leases("job", at_least=600):
+        pass
+    with pytest.raises(LeaseHeld, match="its at_least has not passed"), leases("job"):
+        raise AssertionError("the job runs twice")
+
+
 def test_only_the_holding_task_is_told_that_it_holds_the_lease(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job"):

@@ -347,7 +347,7 @@ def test_a_watch_that_trails_too_far_is_ended(monkeypatch):
     rows, host = handle(Rows)
     changes = rows.rows.watch()
     rows.put(list(range(6)))
-    with pytest.raises(FellBehind):
+    with pytest.raises(FellBehind, match=r"the changes of rows\.rows after number 0 are"):
         next(changes)
     assert next(rows.rows.watch(since=1)).key == 1
     assert len(host.stored("rows", "changes")) == 5

@@ -7,7 +7,7 @@ import textwrap
 
 from tests.support.checkout import ROOT
 
-PAGES = ("ready-made", "queue", "tables", "commands", "batches", "asyncio", "changing-a-class")
+PAGES = ("ready-made", "queue", "tables", "commands", "watching", "batches", "asyncio", "changing-a-class")
 """The pages whose programs continue each other. They may import the tutorial's `limits.py`, and use an open `node`."""
 
 
