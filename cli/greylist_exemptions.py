@@ -7,7 +7,9 @@ import tomllib
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, author, control, reason_option
+from raftcluster.cli.common import Commands, author, control, progress, reason_option
+
+_SWITCHES = {"exempt_roles": "role addresses", "exempt_providers": "providers"}
 
 
 @click.group(cls=Commands)
@@ -17,9 +19,17 @@ def exemptions() -> None:
 
 @exemptions.command()
 def show() -> None:
-    """Print the exempt providers and role addresses."""
-    text = control().greylist.exemptions()
+    """Print the built-in providers and role addresses.
+
+    The command always prints both lists. It warns you if the setting `exempt_roles` or `exempt_providers` is off, so
+    that a list does not apply.
+    """
+    greylist = control().greylist
+    text, settings = greylist.exemptions(), greylist.settings()
     output.result(tomllib.loads(text), lambda _: click.echo(text, nl=False))
+    for name, listed in _SWITCHES.items():
+        if not settings[name]:
+            progress(f"warning: these {listed} are not exempt, because the setting {name} is off")
 
 
 @exemptions.command()

@@ -72,6 +72,10 @@ rules. A *triplet* is the combination of the client's network, the sender and th
 | `spf` | The mail is exempt because of its [SPF result](../mail/spf.md). |
 | the code of an error | This error has kept the cluster from deciding. |
 
+The setting `training` has no reason of its own. A mail that passes only because of that setting has the action
+`Passed`, together with the reason and the `seconds_left` with which it would have been deferred. Only the
+[report and postgrey's format](../mail/report.md) show such a mail with the reason `training`.
+
 ## Settings
 
 Each host has its own settings. Change one with `raftcluster config set --local local/maillog/NAME VALUE`. The change

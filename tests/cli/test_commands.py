@@ -155,6 +155,16 @@ def test_greylist_settings_are_shown_changed_and_checked_together(run: Run) -> N
         assert value(run("greylist", "settings", f"replicate={word}", "--json"))["replicate"] is shared
 
 
+@pytest.mark.parametrize("off", [(), ("exempt_roles",), ("exempt_providers",), ("exempt_roles", "exempt_providers")])
+def test_greylist_exemptions_say_which_are_off(run: Run, off: tuple[str, ...]) -> None:
+    before = value(run("greylist", "exemptions", "show", "--json"))
+    assert run("greylist", "settings", *(f"{name}=off" for name in off)).exit_code == 0
+    shown = run("greylist", "exemptions", "show")
+    assert shown.exit_code == 0 and "postmaster" in shown.stdout and "amazonses.com" in shown.stdout
+    assert tuple(re.findall(r"not exempt, because the setting (\w+) is off", shown.stderr)) == off
+    assert value(run("greylist", "exemptions", "show", "--json")) == before
+
+
 def test_greylist_explains_and_counts(run: Run, node: LocalNode) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     explained = value(run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org", "--json"))

@@ -188,7 +188,10 @@ class Settings:
     `%s` becomes the seconds since the first attempt, and `%h` the node's name.
     """
     training: bool = False
-    """If true, the greylist decides, records and counts as usual, but lets all mail pass."""
+    """If true, the greylist decides, records and counts as usual, but lets all mail pass.
+
+    Use this setting to switch greylisting off for a while, or to try it without deferring any mail.
+    """
     recipients: Literal["all", "opted-in"] = "all"
     """This setting says whose mail is greylisted.
 
@@ -216,9 +219,11 @@ class Settings:
     correspondents: bool = True
     """If true, the greylist learns the addresses that local users write to, and lets their answers pass at once."""
     skip_spf: bool = True
-    """If false, an SPF pass never exempts mail from greylisting.
+    """If true, mail may skip the wait because of an SPF pass. If false, an SPF pass never exempts mail.
 
-    If true, the setting `spf` says which mail is exempt. With its default, that is only the mail of large providers.
+    Despite its name, this setting does not turn the SPF check off. For that, set `spf=off`. With the defaults, an SPF
+    pass exempts only the mail of large providers, and `exempt_providers=false` is enough to end that exemption. With
+    `spf=exempt`, it also exempts the mail of other senders.
     A Python program can also exempt a mail by passing `spf_pass=True` with its check. Postfix reports no SPF results.
     """
     privacy: bool = False
