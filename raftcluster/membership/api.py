@@ -356,17 +356,18 @@ class Members:
     aset_role = twin(set_role)
 
     def _begin_change_of_role(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
-        """Check and propose the change. A pending generation is waited for until the monotonic time `end`."""
+        """Check and propose the change. What passes by itself is waited for until the monotonic time `end`."""
         while True:
+            view = read(self._host)
             if self._quorum is not None:
-                roles.check_change(read(self._host), self._quorum(), member, role)
+                roles.check_change(view, self._quorum(), member, role)
             self.enable_feature(roles.FEATURE)
             try:
                 with exempt_from_once():  # The stored answer of an earlier attempt would be its refusal.
                     administer(self._host, ["role", member.node_id, role], author, reason)
                 return
             except Rejected as error:
-                if error.code != "generation-under-way" or time.monotonic() >= end:
+                if not roles.passes_by_itself(error, view) or time.monotonic() >= end:
                     raise
             threading.Event().wait(LOOK_SECONDS)
             _wait(lambda: read(self._host).pending is None, end - time.monotonic())

@@ -82,6 +82,17 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
         )
 
 
+def passes_by_itself(refusal: Rejected, view: ClusterView) -> bool:
+    """Return True if a change of role, proposed with this view, was refused only because of a step that is under way.
+
+    Such a step is a pending generation, or the amendment that names a member which has just got its vote.
+    """
+    if refusal.code == "endorsement-needed":
+        voters = [node_id for node_id, member in view.members.items() if member.role in ("voter", "learner")]
+        return promotion.is_chain_behind(view, voters)
+    return refusal.code == "generation-under-way"
+
+
 def _last_voter(member: Member) -> Rejected:
     remedy = "make another member a voter first"
     return rejected("last-voter", f"{member.name} is the only voter", subject=member.name, remedy=remedy)

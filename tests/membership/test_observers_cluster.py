@@ -9,8 +9,10 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.errors import Rejected
+from raftcluster.membership import api
 from raftcluster.membership.api import read
 from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.reconciler import Reconciler
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
@@ -54,6 +56,32 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
         cluster.stop(0)
         web.propose("counter", "a")
         assert counted(web) == 3
+
+
+def test_the_only_former_voter_can_be_demoted_before_the_chain_names_the_new_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refusals = []
+    real_administer, real_propose = api.administer, Reconciler._propose
+
+    def administer(*arguments):
+        try:
+            return real_administer(*arguments)
+        except Rejected as error:
+            refusals.append(error.code)
+            raise
+
+    def propose_no_amendment_before_the_refusal(reconciler, command, *arguments, **named):
+        if command[0] != "amend" or "endorsement-needed" in refusals:
+            return real_propose(reconciler, command, *arguments, **named)
+        return None
+
+    with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
+        monkeypatch.setattr(api, "administer", administer)
+        monkeypatch.setattr(Reconciler, "_propose", propose_no_amendment_before_the_refusal)
+        web.members.set_role("web1", "voter", deadline=SECONDS)
+        assert web.members.set_role("mx0", "observer", deadline=SECONDS).role == "observer"
+        assert "endorsement-needed" in refusals
 
 
 def is_up_to_date(node: Node, generation: int) -> bool:
