@@ -139,7 +139,7 @@ def test_a_run_that_is_partial_or_short_or_lacks_the_extension_is_not_published(
 
 
 def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the_page(tmp_path: Path) -> None:
-    (tmp_path / "docs").mkdir()
+    (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     before = (ROOT / report.PAGE).read_text()
     (tmp_path / report.PAGE).write_text(before)
