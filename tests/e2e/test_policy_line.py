@@ -20,6 +20,8 @@ from tests.support.helpers import eventually
 UNANSWERED = "inet:127.0.0.1:10023"
 RESTRICTION = re.compile(r"""check_policy_service\s+(?:\{(?:[^{}]|\{[^{}]*\})*\}|[^\s`'"]+)""")
 """The restriction with its argument. One with unbalanced braces is cut short, and Postfix refuses it."""
+MENTION = "`default_action=DUNNO`"
+"""A sentence may name this attribute alone. A value of several words needs braces, which only a restriction shows."""
 
 
 def documented() -> dict[str, str]:
@@ -30,7 +32,7 @@ def documented() -> dict[str, str]:
             text = (checkout.ROOT / path).read_text()
             for restriction in RESTRICTION.findall(text):
                 found.setdefault(restriction, str(path))
-            alone = re.search(r"default_action\s*=.*", RESTRICTION.sub("", text))
+            alone = re.search(r"default_action\s*=.*", RESTRICTION.sub("", text).replace(MENTION, ""))
             assert alone is None, f"{path}: write the whole restriction, so that it is tested: {alone[0]}"
     return found
 
