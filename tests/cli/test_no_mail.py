@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +16,6 @@ import raftcluster.testing
 from raftcluster.cli.status_screen import status_lines
 from raftcluster.errors import RaftclusterError
 from raftcluster.hosts.installation import paths
-from tests.released.releases import SINCE_0_2, environment, install
 from tests.support.children import Child
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -225,23 +223,6 @@ def test_a_cluster_with_mail_tells_a_request_without_what_to_do(tmp_path: Path) 
         said(new, "certs", "request", str(tmp_path / "request"), "--no-mail", *new.options())
         with pytest.raises(raftcluster.Rejected, match="created with mail, so make the request without --no-mail"):
             cluster[0].certs.export((tmp_path / "request").read_bytes())
-
-
-def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path) -> None:
-    (tmp_path / "release").mkdir()
-    released = environment(install(SINCE_0_2[0], tmp_path / "release"))
-    with Cluster(tmp_path, 1, Plain, mail=False) as cluster:
-        member = cluster.leader()
-        new = plain(tmp_path, "app2")
-        token = str(member.client.members.invite(new.name)["token"])
-        join = ["join", f"127.0.0.1:{member.place[1]}", *new.options()]
-        words = [sys.executable, "-P", "-m", "raftcluster.cli", "-C", str(new.directory), *join]
-        done = subprocess.run(words, input=token, env=released, capture_output=True, text=True, check=False, timeout=60)
-        assert done.returncode == 11
-        assert "other tables: greylist 'absent' there" in done.stderr
-        assert "OK - 1 of 1 members linked" in said(member, "health")
-        said(new, *join, given=token)  # Once it is upgraded, the same directory and token will do.
-        assert len(member.client.members.list()) == 2
 
 
 def test_a_restored_cluster_is_one_without_too(node: Plain) -> None:

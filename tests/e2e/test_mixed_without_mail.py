@@ -1,0 +1,32 @@
+"""A host of release 0.2 meets a cluster without mail. The release is installed from the history of the checkout."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_no_mail import Plain, plain, said
+from tests.released.releases import SINCE_0_2, environment, install
+from tests.support.served import Cluster
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path) -> None:
+    (tmp_path / "release").mkdir()
+    released = environment(install(SINCE_0_2[0], tmp_path / "release"))
+    with Cluster(tmp_path, 1, Plain, mail=False) as cluster:
+        member = cluster.leader()
+        new = plain(tmp_path, "app2")
+        token = str(member.client.members.invite(new.name)["token"])
+        join = ["join", f"127.0.0.1:{member.place[1]}", *new.options()]
+        words = [sys.executable, "-P", "-m", "raftcluster.cli", "-C", str(new.directory), *join]
+        done = subprocess.run(words, input=token, env=released, capture_output=True, text=True, check=False, timeout=60)
+        assert done.returncode == 11
+        assert "other tables: greylist 'absent' there" in done.stderr
+        assert "OK - 1 of 1 members linked" in said(member, "health")
+        said(new, *join, given=token)  # Once it is upgraded, the same directory and token will do.
+        assert len(member.client.members.list()) == 2
