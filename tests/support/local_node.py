@@ -22,6 +22,7 @@ from raftcluster.membership.tombstone import Tombstone
 from raftcluster.node.audit_log import read_audit
 from raftcluster.node.extensions import Extensions
 from raftcluster.notifications.api import Notifications
+from raftcluster.objects.api import Objects
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.program import AUDIT_TRAILS, all_machines
 
@@ -52,6 +53,7 @@ class LocalNode:
         self.greylist = Greylist(self.host)
         self.lease = Leases(self.host)
         self.notifications = Notifications(self.host)
+        self.objects = Objects(self.host, self.host, (), dict, lambda _: ({}, 0), lambda: True)
         self.quarantine = Quarantine(self.host)
         self.members = Members(self.host)
         self.tokens = Tokens(self.host)

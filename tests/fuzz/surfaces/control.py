@@ -30,6 +30,7 @@ def seeds() -> Iterable[bytes]:
     yield b"\x01" + pack([1, "greylist.explain", {"client": "192.0.2.1", "sender": "a@b", "recipient": "c@d"}, None])
     yield b"\x01" + pack([1, "members.invite", {"name": "mx2.example.org", "ttl_s": 60}, None])
     yield b"\x01" + pack([1, "query", {"machine": "lease", "reads": [["leases", b"a"]]}, None])
+    yield b"\x01" + pack([1, "objects.read", {"machine": "jobs", "version": 1, "request": ["get", {}]}, None])
     yield b"\x01" + pack([1, "\u0000", {"": b""}, None])
 
 
