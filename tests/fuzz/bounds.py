@@ -10,7 +10,9 @@ from typing import Any, Final
 CALLS: Final = 60_000
 CALLS_PER_BYTE: Final = 300
 MAIL_CALLS: Final = 20_000
-"""For one mail's addresses, or one DNS answer, whatever the length: some 5 ms."""
+"""For one mail's addresses, whatever their length: some 5 ms."""
+SPF_CALLS: Final = 40_000
+"""For compiling and then evaluating the SPF records of one domain, which may reach all limits of `spf` at once."""
 MEMORY_BYTES: Final = 24 * 1024 * 1024
 MEMORY_PER_BYTE: Final = 200
 

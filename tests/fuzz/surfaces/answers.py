@@ -37,6 +37,8 @@ def seeds() -> Iterable[bytes]:
         for times, records in (1, 255), (9, 9), (255, 1):
             yield bytes([number % 2, records, number % 3, 0, 0, number, times])
     yield b"\0\0\0\1" + b"\xc0\x0c" * 9
+    yield bytes.fromhex("0132ff0200003101")  # Many terms `a:`, each with 51 addresses.
+    yield bytes.fromhex("a4fefffefff900ff00")  # Long macros, and answers of 255 records.
 
 
 class Domain(CachingResolver):
@@ -90,4 +92,4 @@ def run(data: bytes) -> None:
         assert compiled.result(client.packed) in (found, None)
 
     with asyncio.Runner() as runner:
-        bounds.counted(evaluate, data, bounds.MAIL_CALLS)
+        bounds.counted(evaluate, data, bounds.SPF_CALLS)
