@@ -6,7 +6,7 @@ import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 from typing import NamedTuple
 
 import lmdb
@@ -21,14 +21,20 @@ Sample = Mapping[str, float]
 
 
 class Bound(NamedTuple):
-    """By how much the last quarter's median and maximum may exceed the second quarter's."""
+    """By how much the last quarter's middle and maximum may exceed the second quarter's."""
 
     share: float = 0.0
     slack: float = 0.0
     peak_share: float = 0.0
     peak_slack: float = 0.0
+    is_sawtooth: bool = False
+    """The middle is the mean if this is true, and otherwise the median.
 
-    def median_allowed(self, before: float) -> float:
+    A node's memory climbs in steps of some MB, and falls back whenever the node installs a snapshot. The median of such
+    a sawtooth jumps by a whole step when a few samples fall on the other side.
+    """
+
+    def middle_allowed(self, before: float) -> float:
         return before * (1 + self.share) + self.slack
 
     def peak_allowed(self, before: float) -> float:
@@ -43,10 +49,10 @@ and LMDB gives no page back to the file system.
 
 BOUNDS: dict[str, Bound] = {
     # An hour at 50 checks a second lies between the middles of the two quarters: a leak of 20 bytes a check shows.
-    "anonymous": Bound(0.03, 1 * MIB, 0.10, 4 * MIB),
+    "anonymous": Bound(0.03, 1 * MIB, 0.10, 4 * MIB, is_sawtooth=True),
     # This leaves out the pages of LMDB's files. The kernel takes those back when it likes, and the files have bounds of
     # their own.
-    "private": Bound(0.03, 1 * MIB, 0.10, 4 * MIB),
+    "private": Bound(0.03, 1 * MIB, 0.10, 4 * MIB, is_sawtooth=True),
     "descriptors": Bound(slack=0, peak_slack=4),
     "threads": Bound(slack=2, peak_slack=4),  # pools grow when they are first needed
     "tables map": Bound(),
@@ -67,7 +73,7 @@ class Change(NamedTuple):
     node: str
     quantity: str
     before: tuple[float, float]
-    """Median and maximum."""
+    """The middle and the maximum."""
     after: tuple[float, float]
     good: bool
 
@@ -128,7 +134,7 @@ def changes(samples: Mapping[str, Sequence[Sample]]) -> list[Change]:
         second, last = rows[quarter : 2 * quarter], rows[-quarter:]
         for quantity, bound in BOUNDS.items():
             before, after = _middle_and_peak(second, quantity), _middle_and_peak(last, quantity)
-            good = after[0] <= bound.median_allowed(before[0]) and after[1] <= bound.peak_allowed(before[1])
+            good = after[0] <= bound.middle_allowed(before[0]) and after[1] <= bound.peak_allowed(before[1])
             found.append(Change(node, quantity, before, after, good))
     return found
 
@@ -146,12 +152,13 @@ def rates(rows: Sequence[Sample], count: str) -> tuple[float, float]:
 def _middle_and_peak(rows: Sequence[Sample], quantity: str) -> tuple[float, float]:
     values = [row[quantity] for row in rows if quantity in row]
     assert values, f"no sample has {quantity}"
-    return median(values), max(values)
+    middle = fmean if BOUNDS[quantity].is_sawtooth else median
+    return middle(values), max(values)
 
 
 def table(found: Sequence[Change]) -> list[str]:
     """One line a quantity and node."""
-    lines = [f"{'node':6}{'quantity':14}{'2nd quarter: median':>20}{'max':>14}{'last: median':>16}{'max':>14}"]
+    lines = [f"{'node':6}{'quantity':14}{'2nd quarter: middle':>20}{'max':>14}{'last: middle':>16}{'max':>14}"]
     for change in found:
         numbers = (*change.before, *change.after)
         shown = "".join(f"{number:>{width},.0f}" for number, width in zip(numbers, (20, 14, 16, 14), strict=True))

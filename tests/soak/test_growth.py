@@ -56,6 +56,14 @@ def test_a_leak_is_found(quantity: str, per_sample: float) -> None:
     assert grew(rows) == [quantity]
 
 
+def test_memory_that_stays_a_little_longer_on_its_higher_step_has_not_grown() -> None:
+    def memory(sample: int) -> int:
+        samples_on_higher_step = 44 if sample < SAMPLES // 2 else 46
+        return 45 * MIB if sample % 90 < samples_on_higher_step else 40 * MIB
+
+    assert grew([{**LEVELS, "anonymous": memory(n), "private": memory(n)} for n in range(SAMPLES)]) == []
+
+
 def test_a_peak_in_the_last_quarter_is_found() -> None:
     rows = [{**LEVELS, "descriptors": 25 + 5 * (n == 700)} for n in range(SAMPLES)]
     assert grew(rows) == ["descriptors"]
