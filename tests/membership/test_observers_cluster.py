@@ -34,6 +34,20 @@ def counted(node: Node) -> int:
     return int(node.query("counter", lambda tables, now: tables.get("totals", b"a"), consistency="linearizable") or 0)
 
 
+def role_set(node: Node, name: str, role: str, author: str = "") -> str:
+    """Return the member's new role. Ask again while the node lacks a link, as it may just after a join."""
+
+    def attempt() -> str | None:
+        try:
+            return node.members.set_role(name, role, deadline=SECONDS, author=author).role
+        except Rejected as error:
+            if error.code not in ("no-quorum", "would-lose-quorum", "member-down"):
+                raise
+            return None
+
+    return eventually(attempt, SECONDS, f"{name} is a {role}")
+
+
 def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
         first = cluster.nodes[0]
@@ -45,8 +59,8 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
         with pytest.raises(Rejected, match="mx0 is the only voter"):
             web.members.set_role("mx0", "observer")
 
-        assert web.members.set_role("web1", "voter", deadline=SECONDS, author="anna").role == "voter"
-        assert first.members.set_role("mx0", "observer", deadline=SECONDS, author="anna").role == "observer"
+        assert role_set(web, "web1", "voter", "anna") == "voter"
+        assert role_set(first, "mx0", "observer", "anna") == "observer"
         assert web.status()["voters"] == [web.id]
         eventually(lambda: web.certs.verify().voters == [web.id], SECONDS, "the chain names the one voter")
         changes = [(each.action, each.subject) for each in first.members.log() if each.author == "anna"]
@@ -79,8 +93,8 @@ def test_the_only_former_voter_can_be_demoted_before_the_chain_names_the_new_one
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
         monkeypatch.setattr(api, "administer", administer)
         monkeypatch.setattr(Reconciler, "_propose", propose_no_amendment_before_the_refusal)
-        web.members.set_role("web1", "voter", deadline=SECONDS)
-        assert web.members.set_role("mx0", "observer", deadline=SECONDS).role == "observer"
+        role_set(web, "web1", "voter")
+        assert role_set(web, "mx0", "observer") == "observer"
         assert "endorsement-needed" in refusals
 
 
