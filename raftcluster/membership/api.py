@@ -356,7 +356,7 @@ class Members:
     aset_role = twin(set_role)
 
     def _begin_change_of_role(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
-        """Check and propose the change. What passes by itself is waited for until the monotonic time `end`."""
+        """Check and propose the change. After a temporary refusal, try again until the monotonic time `end`."""
         while True:
             view = read(self._host)
             if self._quorum is not None:
@@ -367,7 +367,7 @@ class Members:
                     administer(self._host, ["role", member.node_id, role], author, reason)
                 return
             except Rejected as error:
-                if not roles.passes_by_itself(error, view) or time.monotonic() >= end:
+                if not roles.is_temporary(error, view) or time.monotonic() >= end:
                     raise
             threading.Event().wait(LOOK_SECONDS)
             _wait(lambda: read(self._host).pending is None, end - time.monotonic())

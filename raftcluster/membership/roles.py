@@ -82,7 +82,7 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
         )
 
 
-def passes_by_itself(refusal: Rejected, view: ClusterView) -> bool:
+def is_temporary(refusal: Rejected, view: ClusterView) -> bool:
     """Return True if a change of role, proposed with this view, was refused only because of a step that is under way.
 
     Such a step is a pending generation, or the amendment that names a member which has just got its vote.

@@ -10,9 +10,12 @@ from typing import Any, Final
 CALLS: Final = 60_000
 CALLS_PER_BYTE: Final = 300
 MAIL_CALLS: Final = 20_000
-"""For one mail's addresses, whatever their length: some 5 ms."""
+"""The addresses of one mail may cost this many calls, whatever their length. That takes some 5 ms."""
 SPF_CALLS: Final = 40_000
-"""For compiling and then evaluating the SPF records of one domain, which may reach all limits of `spf` at once."""
+"""Compiling and then evaluating the SPF records of one domain may cost this many calls.
+
+This is more than `MAIL_CALLS`, because the records may reach all limits of the module `spf` at once.
+"""
 MEMORY_BYTES: Final = 24 * 1024 * 1024
 MEMORY_PER_BYTE: Final = 200
 

@@ -21,7 +21,7 @@ Sample = Mapping[str, float]
 
 
 class Bound(NamedTuple):
-    """By how much the last quarter's middle and maximum may exceed the second quarter's."""
+    """Says by how much the middle and the maximum of the last quarter may exceed those of the second quarter."""
 
     share: float = 0.0
     slack: float = 0.0
