@@ -260,7 +260,7 @@ def bury(
     """Remove a stopped node that has missed the destruction of its cluster.
 
     Its data, its data directory and its firewall table are removed. If root calls this and a push has installed the
-    program for this node, the program is removed as well, unless the destruction was told to keep it.
+    program for this node, the program is removed as well, unless the cluster was destroyed with `keep_software`.
 
     Args:
         path: The data directory of the node.

@@ -20,8 +20,8 @@ def named(kind: type[R], name: str) -> type[R]:
         Visits = named(Counter, "visits")
         Sizes = named(Dict[str, int], "sizes")
 
-    The result is the same as that of `class Visits(Counter, name="visits")`, so either can replace the other. Keep it,
-    because each call checks the class anew.
+    The result is the same as that of `class Visits(Counter, name="visits")`, so either can replace the other. Each call
+    builds and checks a new class, so call this once and keep the result in a variable.
 
     Args:
         kind: A ready-made object, or a replicated class of the program. If that has a `version`, so has the result.
