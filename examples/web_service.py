@@ -8,7 +8,8 @@ after a growing delay, and in the end becomes a dead letter. One host at a time 
     export PEERS=web1=127.0.0.1:9771,web2=127.0.0.1:9772,web3=127.0.0.1:9773
     python web_service.py web1 --peers $PEERS --port 8001 --warehouse http://127.0.0.1:9000
 
-Start web2 and web3 likewise, in any order. They form the cluster at their first start, and any one of them may fail.
+Start web2 and web3 likewise, in any order. They form the cluster at their first start. Once all three serve, any one of
+them may fail.
 
 The warehouse is a service of yours that answers `POST /shipments` and `POST /stocktakings`. It may get an order twice,
 if a host dies before it has noted the answer, and knows it by its id. It should refuse a stocktaking whose token is

@@ -29,6 +29,9 @@ class Service(CoreService[Node]):
     The entry waits up to 10 s for a quorum before the policy server listens; without one, it answers as the setting
     `on_unavailable` says. `status` works from the beginning. The entry raises what `Node.open` raises, `AddressInUse`
     and `MissingPrivilege`. A cluster without mail has no policy server.
+
+    On a node that has just joined, or has given up its vote, the entry also waits until the node votes. If the node has
+    no vote 10 s after its start, the entry logs a warning and returns. The servers already answer during this wait.
     """
 
     def __init__(
@@ -64,10 +67,11 @@ class Service(CoreService[Node]):
             marks: With a `roster`, the folder for the mark that this host was a member, which keeps it from founding
                 a second cluster. It should not be on the volume of `path`. With None, the mark lies beside `path`.
             product: As for `Node.open`.
-            notify: Report to systemd when all parts listen.
+            notify: Report to systemd when the service has started.
             dedicated: The process runs nothing else, so set malloc, the garbage collector and the limit of open files.
             give_up_vote: Call `Node.give_up_vote` before the stop, so that the other of two voters goes on alone.
-            ready_seconds: As for `Node.open`.
+            ready_seconds: How long to wait for a leader before the entry raises `Unavailable`. With 0 the service
+                also starts without a quorum.
             settings: As for `Node.open`.
 
         Raises:

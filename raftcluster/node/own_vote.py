@@ -1,27 +1,31 @@
-"""Runs `planned_stop` on a node's tick thread, and lets other threads wait for it."""
+"""A node's own vote: the node waits for it at its start, and may give it up for a stop (see `planned_stop`)."""
 
 from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from typing import Final
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop, StopOutcome
 
 log = logging.getLogger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
 """The tick thread ends a stop at its deadline. In case that thread hangs, the caller waits only this much longer."""
+LOOK_SECONDS: Final = 0.02
+"""A node that waits for its vote looks this often whether it has got it."""
 
 
 class OwnVote:
-    """Gives up this node's vote for a stop. Any thread but the tick thread may use it."""
+    """Waits for this node's vote, and gives it up for a stop. Any thread but the tick thread may use it."""
 
     def __init__(self, runtime: Runtime, replica: Replica, detector: RollbackDetector) -> None:
         """Join the messages and the steps of `detector`, whose tick thread has not started yet."""
@@ -31,9 +35,30 @@ class OwnVote:
         detector.on_link_down = self._stop.on_link_down
         detector.on_step.append(self._stop.step)
 
-    def is_away(self) -> bool:
-        """Return True if this node waits to get its vote back. Raises `Unavailable`."""
-        return self._runtime.call(lambda _: self._stop.is_away())
+    def wait(self, end: float, is_stopped: Callable[[], bool]) -> None:
+        """Wait until this node votes, or knows that it is an observer.
+
+        Until a new or returning member votes, the cluster tolerates fewer failures than its operator counts on. A node
+        that had its vote when it stopped does not wait, with or without a quorum. Neither does one that has failed.
+
+        Args:
+            end: At this monotonic time, the call logs a warning and returns.
+            is_stopped: Returns True when the call is to give up.
+        """
+        while not is_stopped() and self._runtime.failure is None:
+            with suppress(RaftclusterError):  # The tick thread is busy, or has just stopped.
+                if not self._runtime.call(self._is_awaited):
+                    return
+            if time.monotonic() >= end:
+                name = self._runtime.name
+                log.warning("%s does not vote yet: see `raftcluster status` before you stop a member", name)
+                return
+            time.sleep(LOOK_SECONDS)
+
+    def _is_awaited(self, replica: Replica) -> bool:
+        """Return True if the vote is still to come. A node that has just joined does not have its own row yet."""
+        member = ClusterTables(replica.applier.tables("cluster")).member(replica.me)
+        return member is None or member.role == "learner" or self._stop.is_away()
 
     def awaited_partner(self) -> str:
         """Return the name of the only voter if this node has given up its vote, or else "". Never raises."""

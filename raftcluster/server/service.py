@@ -23,7 +23,7 @@ from raftcluster.internal.arguments import to_address
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
-from raftcluster.node.node import CoreNode
+from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import CallServer, ControlServer, GroupServer, WorkerServer
 from raftcluster.server.supervisor import Supervisor
@@ -105,11 +105,14 @@ class CoreService(ABC, Generic[NodeT]):
                 _raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
+            vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
             self.node = self._open_node()
             starting.callback(self.node.close)
             self._start_servers(starting)
             for extension in self.node.extensions:
                 starting.enter_context(extension.serving(self._wait_for_quorum))
+            # Whoever sees that this host has started may stop another one next.
+            self.node.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
             if self._gives_up_vote:  # This comes first at the stop, so the servers answer while it lasts.
                 starting.callback(self.node.give_up_vote)

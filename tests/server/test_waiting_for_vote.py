@@ -1,0 +1,91 @@
+"""A `Service` counts as started only when its node votes, so that another host may then be stopped."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from raftcluster import Service
+from raftcluster.assembly.client import Client
+from raftcluster.membership import promotion
+from raftcluster.server import service as core_service
+from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.helpers import free_ports
+from tests.support.served import retried
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+WARNING = "does not vote yet"
+
+
+@pytest.fixture(autouse=True)
+def patient_services(monkeypatch):
+    monkeypatch.setattr(core_service, "PROMOTION_SECONDS", SECONDS)
+
+
+@pytest.fixture
+def without_promotions(monkeypatch):
+    monkeypatch.setattr(promotion, "decide", lambda view, local: [])
+
+
+def service_of(cluster, number):
+    return Service(cluster.path(number), policy=None, nameservers="none")
+
+
+def join(cluster, number, **role):
+    """Have a further host join, and return its service, which is not started yet."""
+    first = cluster.nodes[0]
+    name = f"mx{number}"
+    token = first.members.invite(name, **role)
+    listen = ("127.0.0.1", free_ports(1)[0])
+    joined(cluster.path(number), address=first.mesh.address, token=token, node=name, listen=listen)
+    return service_of(cluster, number)
+
+
+def test_two_services_that_have_just_started_survive_the_founder(tmp_path):
+    with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
+        assert len(third.node.status()["voters"]) == 3
+        cluster.stop(0)
+        assert second.node.config.set("a/b", 1, deadline=SECONDS) == 1
+
+
+def test_a_service_that_gave_up_its_vote_has_it_back_when_it_has_started(tmp_path):
+    with Cluster(tmp_path, 2) as cluster:
+        assert cluster.nodes[1].give_up_vote()
+        cluster.stop(1)
+        with service_of(cluster, 1) as service:
+            assert service.node.id in service.node.status()["voters"]
+
+
+def test_a_voter_starts_without_a_quorum(tmp_path, caplog):
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.stop(0)
+        cluster.stop(1)
+        with service_of(cluster, 1):
+            assert WARNING not in caplog.text
+
+
+def test_an_observer_waits_for_no_vote(tmp_path, caplog):
+    with Cluster(tmp_path, 1) as cluster, join(cluster, 1, observer=True) as service:
+        assert service.node.members.get("mx1").role == "observer"
+        assert WARNING not in caplog.text
+
+
+@pytest.mark.usefixtures("without_promotions")
+def test_a_service_that_stays_a_learner_starts_with_a_warning(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(core_service, "PROMOTION_SECONDS", 0.1)
+    with Cluster(tmp_path, 1) as cluster, join(cluster, 1):
+        assert f"mx1 {WARNING}" in caplog.text
+
+
+@pytest.mark.usefixtures("without_promotions")
+def test_a_service_that_waits_for_its_vote_answers_and_can_be_stopped(tmp_path, caplog):
+    with Cluster(tmp_path, 1) as cluster, ExitStack() as running, ThreadPoolExecutor(1) as pool:
+        service = join(cluster, 1)
+        entry = pool.submit(running.enter_context, service)
+        client = Client(cluster.path(1) / "control.sock", timeout=SECONDS)
+        assert retried(client.status, "the status")["role"] == "learner"
+        assert not entry.done()
+        service.stop()
+        assert entry.result().wait(deadline=0)
+        assert WARNING not in caplog.text
