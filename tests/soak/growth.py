@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from statistics import fmean, median
 from typing import NamedTuple
@@ -94,9 +95,18 @@ def measured(pid: int, directory: Path) -> dict[str, float]:
     spans = [line.split()[0].split("-") for line in maps if line.endswith(str(file))]
     found["tables map"] = sum(int(end, 16) - int(start, 16) for start, end in spans)
     found["tables file"] = file.stat().st_size
-    found["log files"] = sum(each.stat().st_size for each in (directory / "log").iterdir())
+    found["log files"] = total_size((directory / "log").iterdir())
     found["tables content"] = content(directory / "tables")
     return {name: float(value) for name, value in found.items()}
+
+
+def total_size(files: Iterable[Path]) -> int:
+    """Return the bytes of those files that still exist. A running node renames and deletes the files of its log."""
+    total = 0
+    for file in files:
+        with suppress(FileNotFoundError):
+            total += file.stat().st_size
+    return total
 
 
 def _mapped(smaps: str, without: set[str]) -> Counter[str]:

@@ -114,3 +114,11 @@ def test_the_pages_of_a_mapped_store_are_not_private_memory(tmp_path: Path, monk
             assert value is not None and not any(value[:: os.sysconf("SC_PAGESIZE")])
             after = measured(os.getpid(), tmp_path)
     assert after["tables map"] == 64 * MIB and after["private"] - before["private"] < 4 * MIB
+
+
+def test_a_file_that_is_deleted_after_it_was_listed_is_left_out(tmp_path):
+    (tmp_path / "kept").write_bytes(b"123")
+    (tmp_path / "next").write_bytes(b"45")
+    listed = list(tmp_path.iterdir())
+    (tmp_path / "next").unlink()
+    assert growth.total_size(listed) == 3
