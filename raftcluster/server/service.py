@@ -111,7 +111,7 @@ class CoreService(ABC, Generic[NodeT]):
             self._start_servers(starting)
             for extension in self.node.extensions:
                 starting.enter_context(extension.serving(self._wait_for_quorum))
-            # Whoever sees that this host has started may stop another one next.
+            # An administrator may stop another member once this service has started, so this node must vote by then.
             self.node.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
             if self._gives_up_vote:  # This comes first at the stop, so the servers answer while it lasts.
