@@ -105,6 +105,9 @@ class CoreService(ABC, Generic[NodeT]):
                 _raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
+                trimmer = malloc.Trimmer()
+                trimmer.start()
+                starting.callback(trimmer.close)
             vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
             self.node = self._open_node()
             starting.callback(self.node.close)

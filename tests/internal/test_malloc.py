@@ -9,9 +9,11 @@ import subprocess
 import sys
 import threading
 import weakref
+from contextlib import closing
 from pathlib import Path
 
 from raftcluster.internal import limits, malloc
+from tests.support.helpers import PATIENCE_SECONDS, eventually
 
 BLOCK_BYTES = 64 * 1024  # from an arena, not mapped by itself
 BLOCKS = 1000
@@ -38,6 +40,17 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
     malloc.trim()
     assert before - held() > 0.5 * BLOCKS * BLOCK_BYTES, f"{before / limits.MIB:.0f} MiB"
     assert all(len(block) == BLOCK_BYTES for blocks in kept for block in blocks)
+
+
+def test_a_trimmer_returns_free_memory_again_and_again(monkeypatch):
+    monkeypatch.setattr(malloc, "TRIM_SECONDS", 0.01)
+    with closing(malloc.Trimmer()) as trimmer:
+        trimmer.start()
+        for _ in range(2):
+            blocks = [os.urandom(BLOCK_BYTES) for _ in range(BLOCKS)]
+            wanted = held() - 0.5 * BLOCKS * BLOCK_BYTES
+            blocks = blocks[::100]  # glibc does not return the gaps between these blocks by itself.
+            eventually(lambda wanted=wanted: held() < wanted, PATIENCE_SECONDS, "the gaps are returned")
 
 
 def test_cyclic_garbage_is_collected_less_often() -> None:

@@ -136,6 +136,18 @@ def test_only_a_dedicated_service_tunes_its_process(
     assert len(tuned) == 2 * len(settings)
 
 
+@pytest.mark.parametrize("dedicated", [False, True])
+def test_only_a_dedicated_service_returns_free_memory_and_only_while_it_runs(tmp_path, monkeypatch, dedicated):
+    def has_trimmer():
+        return any(thread.name == "raftcluster-trim" for thread in threading.enumerate())
+
+    monkeypatch.setattr(malloc, "lean", lambda: None)
+    monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
+    with Service(founded(tmp_path / "n"), policy=None, dedicated=dedicated):
+        assert has_trimmer() == dedicated
+    assert not has_trimmer()
+
+
 def test_green_threads_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, real = founded(tmp_path / "n"), threading.get_ident
 
