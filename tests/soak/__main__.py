@@ -7,10 +7,12 @@ The greylist's lives are short, so that records expire as fast as they come. Eve
 replaced, and a node stands still until only a snapshot can help it; each node has its turn, the leader too. The run
 samples private memory, descriptors, threads, LMDB's maps and files, the log's length and the number of records. It
 compares the last quarter with the second, within the bounds of `growth.BOUNDS`. The exit code is 1 if something has
-grown, if a new triplet passed, or if snapshots and rotations did not take place.
+grown, if a new triplet passed, if the load was not steady, or if snapshots and rotations did not take place.
 
-A node's bounded buffers, such as the results and the SMTP transactions that it remembers, fill during the first 150,000
-checks or so. A run that is much shorter than the default therefore reports that memory has grown.
+A node keeps the results of its last checks in a ring, together with their log entries. That takes the most memory when
+no two checks share an entry. So the run first fills the ring in this way, and then spaces its checks evenly. Other
+bounded buffers, such as the SMTP transactions that a node remembers, fill during the first quarter. A run that is much
+shorter than the default therefore reports that memory has grown.
 """
 
 from __future__ import annotations
@@ -25,13 +27,14 @@ import tempfile
 import threading
 import time
 from collections import Counter, defaultdict
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from tests.soak import growth
-from tests.soak.load import SETTINGS, Load, Warming
+from tests.soak.load import SETTINGS, Load, ask_one_by_one
 from tests.soak.virtual import virtual
 from tests.support.helpers import eventually
 from tests.support.served import Cluster, Served, retried
@@ -42,10 +45,6 @@ ROTATIONS = 12
 PAUSES = 24
 CONNECTIONS = 3
 """To each node, under load."""
-WARMERS = 2
-"""The same while the ring is filled. Few, so that they do not share log entries: such take less memory."""
-STEADY = 0.1
-"""By how much the load of the last quarter may differ from the second one's; else the run proves nothing."""
 SAMPLES = 720
 REPORT_SAMPLES = 30
 PAUSE_SECONDS = 120.0
@@ -62,17 +61,19 @@ class Soak:
     def __init__(self, cluster: Cluster, seconds: float, per_second: float) -> None:
         self._cluster, self._seconds = cluster, seconds
         each = per_second / (NODES * CONNECTIONS)
-        self.loads = [Load(node, number, each) for node in cluster.nodes for number in range(CONNECTIONS)]
+        self._began = time.monotonic()
+        self.loads = [
+            Load(node, number, each, first_at=self._began + turn / per_second)
+            for turn, (number, node) in enumerate(product(range(CONNECTIONS), cluster.nodes))
+        ]
         self.samples: defaultdict[str, list[growth.Sample]] = defaultdict(list)
         self.events: Counter[str] = Counter()
         self._clock = threading.Event()
-        self._began = 0.0
 
     def run(self) -> None:
         """Load, samples and events, in the one thread but for the loads."""
         for load in self.loads:
             load.start()
-        self._began = time.monotonic()
         every = self._seconds / SAMPLES
         rotations, pauses = self._seconds / ROTATIONS, self._seconds / PAUSES
         for number in range(1, SAMPLES + 1):
@@ -95,6 +96,7 @@ class Soak:
         for node in self._cluster.nodes:
             assert node.child.alive()
             row = {**growth.measured(node.pid, node.directory), "asked": asked}
+            row["ring entries"] = growth.ring_entries(node.directory / "tables")
             try:
                 status, stats = node.client.status(), node.client.greylist.stats()
                 row |= {"log entries": status["log_entries"], "records": stats["records"]}
@@ -107,7 +109,7 @@ class Soak:
         for name, rows in self.samples.items():
             row = rows[-1]
             text = ", ".join(f"{q} {row[q] / (1024 if row[q] > 1e6 else 1):,.0f}" for q in growth.BOUNDS if q in row)
-            print(f"{row['at']:6.0f} s {name}: {text} (above a million: KiB)")
+            print(f"{row['at']:6.0f} s {name}: {text} (above a million: KiB), ring entries {row['ring entries']:,}")
         print(f"       {dict(asked)} {dict(self.events)}", flush=True)
 
     def _stand_still(self, node: Served) -> None:
@@ -161,11 +163,7 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
     """Why the run is not good, or proves too little."""
     asked: Counter[str] = sum((load.counts for load in soak.loads), Counter())
     texts = [f"{change.quantity} of {change.node} grew" for change in found if not change.good]
-    second, last = growth.rates(next(iter(soak.samples.values())), "asked")
-    if abs(last - second) > STEADY * second:
-        texts.append(
-            f"the load was not steady: {second:.1f} checks a second in the second quarter, {last:.1f} in the last"
-        )
+    texts += growth.unsteadiness(next(iter(soak.samples.values())))
     texts += [text for load in soak.loads for text in load.wrong[:20]]
     texts += [
         f"no {name}" for name in ("strangers deferred", "retries passed", "configuration changes") if not asked[name]
@@ -179,13 +177,11 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
 
 def warm(cluster: Cluster) -> None:
     """Fill what is bounded and large before the time begins: the ring of recent results."""
-    began, each = time.monotonic(), limits.RING_RESULTS // (NODES * WARMERS) + 1
-    warming = [Warming(node, each) for node in cluster.nodes for _ in range(WARMERS)]
-    for thread in warming:
-        thread.start()
-    for thread in warming:
-        thread.join()
-    print(f"soak: {each * len(warming)} checks in {time.monotonic() - began:.0f} s to begin with", flush=True)
+    began = time.monotonic()
+    each = limits.RING_RESULTS // NODES + 1
+    for node in cluster.nodes:
+        ask_one_by_one(node, each)
+    print(f"soak: {each * NODES} checks in {time.monotonic() - began:.0f} s to begin with", flush=True)
 
 
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
@@ -198,7 +194,10 @@ def soak(directory: Path, seconds: float, per_second: float, file: Path | None) 
         print(f"soak: {NODES} nodes run, pids {[node.pid for node in cluster.nodes]}, in {directory}", flush=True)
         warm(cluster)
         running = Soak(cluster, seconds, per_second)
-        running.run()
+        try:
+            running.run()
+        finally:  # The directory is kept after a failure, so even a run that breaks off leaves its samples.
+            (directory / "samples.json").write_text(json.dumps(running.samples))
         found = growth.changes(running.samples)
         wrong = problems(running, found)
     asked: Counter[str] = sum((load.counts for load in running.loads), Counter())
@@ -244,7 +243,7 @@ def main() -> int:
         if good:
             shutil.rmtree(directory)
         else:
-            print(f"soak: logs and data are kept in {directory}", flush=True)
+            print(f"soak: samples, logs and data are kept in {directory}", flush=True)
     return 0 if good else 1
 
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import lmdb
 
+from raftcluster.consensus.operations import Ring
 from raftcluster.internal import limits
 
 KIB = 1024
@@ -41,6 +42,9 @@ class Bound(NamedTuple):
     def peak_allowed(self, before: float) -> float:
         return before * (1 + self.peak_share) + self.peak_slack
 
+
+STEADY = 0.1
+"""The load of the last quarter may differ by this share from that of the second. Otherwise the run proves nothing."""
 
 HIGH_WATER = 16 * MIB
 """The bytes by which the tables' file may grow at any one time. A snapshot that is being sent holds the pages that it
@@ -124,12 +128,19 @@ def _mapped(smaps: str, without: set[str]) -> Counter[str]:
 
 def content(environment: Path) -> int:
     """The bytes of all rows in the tables of an LMDB environment, which another process may have open."""
-    with (
-        lmdb.open(str(environment), readonly=True, create=False, max_dbs=limits.TABLES) as env,
-        env.begin() as transaction,
-    ):
+    with _opened(environment) as env, env.begin() as transaction:
         tables = [env.open_db(name, transaction) for name in transaction.cursor().iternext(values=False)]
         return sum(len(key) + len(value) for table in tables for key, value in transaction.cursor(table))
+
+
+def ring_entries(environment: Path) -> int:
+    """Return the number of rows in a node's ring, which has one for each log entry whose results it keeps."""
+    with _opened(environment) as env, env.begin() as transaction:
+        return transaction.stat(env.open_db(Ring.FULL_NAME.encode(), transaction))["entries"]
+
+
+def _opened(environment: Path) -> lmdb.Environment:
+    return lmdb.open(str(environment), readonly=True, create=False, max_dbs=limits.TABLES)
 
 
 def changes(samples: Mapping[str, Sequence[Sample]]) -> list[Change]:
@@ -139,9 +150,7 @@ def changes(samples: Mapping[str, Sequence[Sample]]) -> list[Change]:
     """
     found = []
     for node, rows in samples.items():
-        quarter = len(rows) // 4
-        assert quarter >= 3, f"{len(rows)} samples of {node} show nothing"
-        second, last = rows[quarter : 2 * quarter], rows[-quarter:]
+        second, last = _compared_quarters(rows)
         for quantity, bound in BOUNDS.items():
             before, after = _middle_and_peak(second, quantity), _middle_and_peak(last, quantity)
             good = after[0] <= bound.middle_allowed(before[0]) and after[1] <= bound.peak_allowed(before[1])
@@ -151,12 +160,37 @@ def changes(samples: Mapping[str, Sequence[Sample]]) -> list[Change]:
 
 def rates(rows: Sequence[Sample], count: str) -> tuple[float, float]:
     """How fast `count` rose, per second, in the second and in the last quarter."""
-    quarter = len(rows) // 4
+    second, last = _compared_quarters(rows)
 
     def rate(part: Sequence[Sample]) -> float:
         return (part[-1][count] - part[0][count]) / (part[-1]["at"] - part[0]["at"])
 
-    return rate(rows[quarter : 2 * quarter]), rate(rows[-quarter:])
+    return rate(second), rate(last)
+
+
+def unsteadiness(rows: Sequence[Sample]) -> list[str]:
+    """Return a sentence for each way in which the load of the last quarter differs from that of the second.
+
+    On a busy machine, checks wait and then share log entries. The ring then has fewer entries and takes less memory,
+    which looks like a leak if it happens in the second quarter, and hides one in the last.
+    """
+    measures = {
+        "checks a second": rates(rows, "asked"),
+        "entries in the ring": [fmean(row["ring entries"] for row in part) for part in _compared_quarters(rows)],
+    }
+    return [
+        f"the load was not steady: {second:,.0f} {unit} in the second quarter, {last:,.0f} in the last; "
+        "repeat the run on an idle machine"
+        for unit, (second, last) in measures.items()
+        if abs(last - second) > STEADY * second
+    ]
+
+
+def _compared_quarters(rows: Sequence[Sample]) -> tuple[Sequence[Sample], Sequence[Sample]]:
+    """Return the second and the last quarter of the samples."""
+    quarter = len(rows) // 4
+    assert quarter >= 3, f"{len(rows)} samples show nothing"
+    return rows[quarter : 2 * quarter], rows[-quarter:]
 
 
 def _middle_and_peak(rows: Sequence[Sample], quantity: str) -> tuple[float, float]:

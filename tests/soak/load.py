@@ -33,19 +33,13 @@ CONFIG_KEY = "soak/value"
 """One key, so that its history has reached its bound before the second quarter begins."""
 
 
-class Warming(threading.Thread):
-    """Asks a node about a few triplets, as fast as it answers, until `count` checks were made."""
-
-    def __init__(self, node: Served, count: int) -> None:
-        super().__init__(name=f"warming {node.name}", daemon=True)
-        self._node, self._count = node, count
-
-    def run(self) -> None:
-        with PolicyClient(self._node.policy) as client:
-            for number in range(self._count):
-                sender = f"w{number % 50}x@sender.example"
-                # without an instance: none is a repetition, which would be remembered already
-                client.ask(client_address="192.0.2.1", sender=sender, recipient="box@example.org", instance="")
+def ask_one_by_one(node: Served, count: int) -> None:
+    """Make `count` checks of a few triplets. Each waits for the one before, and so gets a log entry of its own."""
+    with PolicyClient(node.policy) as client:
+        for number in range(count):
+            sender = f"w{number % 50}x@sender.example"
+            # Without an instance, no check counts as a repetition, so each adds a result.
+            client.ask(client_address="192.0.2.1", sender=sender, recipient="box@example.org", instance="")
 
 
 class Load(threading.Thread):
@@ -54,12 +48,14 @@ class Load(threading.Thread):
     `counts` is final when the thread has ended. It may be read earlier too, since the counts only grow.
     """
 
-    def __init__(self, node: Served, number: int, per_second: float) -> None:
+    def __init__(self, node: Served, number: int, per_second: float, first_at: float) -> None:
+        """The first check is due at `first_at`, which is a moment of `time.monotonic()`."""
         super().__init__(name=f"{node.name}c{number}", daemon=True)
         self.counts: Counter[str] = Counter()
         self.wrong: list[str] = []
         """Answers that a stranger must never get."""
         self._node, self._pause = node, 1.0 / per_second
+        self._first_at = first_at
         self._ending = threading.Event()
         self._number = 0
         self._waiting: deque[tuple[float, int]] = deque()
@@ -75,8 +71,8 @@ class Load(threading.Thread):
         return sum(count for what, count in self.counts.items() if what.startswith(("strangers", "retries")))
 
     def run(self) -> None:
-        due = time.monotonic()
-        while not self._ending.is_set():
+        due = self._first_at
+        while not self._ending.wait(max(0.0, due - time.monotonic())):
             try:
                 with PolicyClient(self._node.policy) as client:
                     for _ in range(RECONNECT_ASKS):

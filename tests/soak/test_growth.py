@@ -122,3 +122,26 @@ def test_a_file_that_is_deleted_after_it_was_listed_is_left_out(tmp_path):
     listed = list(tmp_path.iterdir())
     (tmp_path / "next").unlink()
     assert growth.total_size(listed) == 3
+
+
+def load_samples(per_second_later=50, entries_later=65_000):
+    """Return the samples of a run whose first half has 50 checks a second, and 65,000 entries in the ring."""
+    first_half = [{"at": n, "asked": 50 * n, "ring entries": 65_000} for n in range(20)]
+    second_half = [
+        {"at": 20 + n, "asked": 1000 + per_second_later * n, "ring entries": entries_later} for n in range(20)
+    ]
+    return first_half + second_half
+
+
+def test_a_load_that_varies_a_little_is_steady():
+    assert growth.unsteadiness(load_samples(per_second_later=48, entries_later=62_000)) == []
+
+
+def test_a_load_that_slows_down_is_not_steady():
+    (problem,) = growth.unsteadiness(load_samples(per_second_later=40))
+    assert "50 checks a second in the second quarter, 40 in the last" in problem
+
+
+def test_a_load_whose_checks_begin_to_share_log_entries_is_not_steady():
+    (problem,) = growth.unsteadiness(load_samples(entries_later=30_000))
+    assert "65,000 entries in the ring in the second quarter, 30,000 in the last" in problem
