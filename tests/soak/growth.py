@@ -52,13 +52,18 @@ reads, and LMDB writes to other pages meanwhile. So the longest snapshot of a ru
 and LMDB gives no page back to the file system.
 """
 
+SPAWN_DESCRIPTORS = 7
+"""A node holds this many more descriptors for a moment when it starts `postconf`, which it does every minute on a host
+with Postfix. They are /dev/null and both ends of three pipes.
+"""
+
 BOUNDS: dict[str, Bound] = {
     # An hour at 50 checks a second lies between the middles of the two quarters: a leak of 20 bytes a check shows.
     "anonymous": Bound(0.03, 1 * MIB, 0.10, 4 * MIB, is_sawtooth=True),
     # This leaves out the pages of LMDB's files. The kernel takes those back when it likes, and the files have bounds of
     # their own.
     "private": Bound(0.03, 1 * MIB, 0.10, 4 * MIB, is_sawtooth=True),
-    "descriptors": Bound(slack=0, peak_slack=4),
+    "descriptors": Bound(slack=0, peak_slack=4 + SPAWN_DESCRIPTORS),
     "threads": Bound(slack=2, peak_slack=4),  # pools grow when they are first needed
     "tables map": Bound(),
     "log files": Bound(slack=1 * MIB, peak_slack=4 * MIB),  # segments are longer when they fill fast

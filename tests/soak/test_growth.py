@@ -65,7 +65,17 @@ def test_memory_that_stays_a_little_longer_on_its_higher_step_has_not_grown() ->
 
 
 def test_a_peak_in_the_last_quarter_is_found() -> None:
-    rows = [{**LEVELS, "descriptors": 25 + 5 * (n == 700)} for n in range(SAMPLES)]
+    rows = [{**LEVELS, "descriptors": 25 + 12 * (n == 700)} for n in range(SAMPLES)]
+    assert grew(rows) == ["descriptors"]
+
+
+def test_a_sample_that_meets_the_start_of_postconf_is_no_growth():
+    rows = [{**LEVELS, "descriptors": 25 + 7 * (n == 700)} for n in range(SAMPLES)]
+    assert grew(rows) == []
+
+
+def test_a_single_descriptor_that_stays_open_is_found():
+    rows = [{**LEVELS, "descriptors": 25 + (n >= 500)} for n in range(SAMPLES)]
     assert grew(rows) == ["descriptors"]
 
 
