@@ -92,6 +92,10 @@ class AlarmStatus(TypedDict):
     """Maps the code of each alarm that this node has found to its text."""
     cluster_alarms: NotRequired[list[AlarmRow]]
     """These are the alarms of all members."""
+    alarms_age: NotRequired[float]
+    """The node last looked for alarms this many seconds ago."""
+    state_age: NotRequired[float | None]
+    """The node was last known to be up to date this many seconds ago. It is None if it was not since its start."""
     disk_free_bytes: int | None
     """This is the free space for the data directory, or None if it could not be read."""
     certificate_days: NotRequired[float]

@@ -108,11 +108,10 @@ _MOVED: Final = {
     "membership.joining.address_trial": "TRIAL_SECONDS TRIAL_DIAL_SECONDS",
     "node.alarms.conditions": "LINK_LOSSES CERTIFICATE_ALARM_DAYS",
     "node.alarms.disk_watch": "DISK_PROBE_SECONDS",
+    "node.alarms.fitness": "BEHIND_SECONDS READY_ENTRIES",
     "node.alarms.monitor": "ALARM_REPORT_SECONDS",
     "node.alarms.outlets": "ALARM_COMMAND_SECONDS",
-    "node.alarms.progress": (
-        "BEHIND_SECONDS DEGRADED_SECONDS DEGRADED_CHECKS LATE_CHECKS_SECONDS DEGRADED_QUIET_SECONDS"
-    ),
+    "node.alarms.progress": "DEGRADED_SECONDS DEGRADED_CHECKS LATE_CHECKS_SECONDS DEGRADED_QUIET_SECONDS",
     "node.alarms.sampler": "JOINING_SECONDS",
     "node.alarms.tracker": "ALARM_STALL_SECONDS LATE_CHECKS_SHARE",
     "node.arbiter": "ARBITER_LOOK_SECONDS ARBITER_RETRY_SECONDS",
@@ -127,7 +126,6 @@ _MOVED: Final = {
     "server.client_connection": "WORKER_ANSWER_SECONDS",
     "server.service": "OPEN_FILES",
     "server.web.certificate": "WEB_PEM_BYTES",
-    "server.web.readiness": "READY_ENTRIES",
     "server.web.routes": "WEB_STATUS_SECONDS WEB_OVERVIEW_SECONDS",
     "server.web.server": "WEB_CONNECTIONS WEB_REQUEST_BYTES WEB_IDLE_SECONDS WEB_CERTIFICATE_SECONDS",
     "server.web.tokens": "WEB_TOKEN_SECONDS DESK_NAME_CHARACTERS",

@@ -44,14 +44,14 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
 
 
 def match_indexes(replica: Replica) -> dict[str, int]:
-    """Return the index of the last entry that each peer has stored. This runs on the tick thread, and never waits.
+    """Return the index of the last entry that each voter and each linked peer has stored.
 
-    Only the leader knows these indexes, so the result is empty at any other node.
+    Only the leader knows these indexes, so the result is empty at any other node. This runs on the tick thread.
     """
     engine = replica.engine
     if not engine.is_leader:
         return {}
-    indexes = {peer: engine.match_index(peer) for peer in engine.others}
+    indexes = {peer: engine.match_index(peer) for peer in engine.others | replica.guard.linked}
     return {peer: index for peer, index in indexes.items() if index is not None}
 
 

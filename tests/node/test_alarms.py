@@ -173,6 +173,21 @@ def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, wo
     assert world.run(10) == ["-catching-up mx3"]
 
 
+def test_a_node_that_is_slow_to_apply_its_own_log_does_not_blame_the_network():
+    world = World()
+    world.faults["a"] = {"commit_index": 1000, "indexes": {"a": 900}}
+    assert world.run(15) == ["+catching-up mx1"]
+    assert "slow to apply" in world.text("a")
+    assert "network" not in world.text("a")
+
+
+def test_a_member_that_still_waits_for_its_tables_is_not_chosen_to_announce():
+    world = World()
+    world.faults["a"] = {"names": {}, "leader": "b", "is_fetching": True}
+    assert world.run(15) == ["+catching-up mx1"]
+    assert world.by == {"b"}
+
+
 def test_a_member_keeps_the_alarms_of_a_leader_whose_reports_are_late():
     world = World()
     world.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
@@ -293,6 +308,7 @@ def test_the_command_gets_texts_as_data_and_its_failures_are_named(tmp_path, mon
 def test_health_is_the_line_of_a_plugin():
     rows = [{"id": node, "name": name, "linked": node != "c"} for node, name in NAMES.items()]
     status = {"name": "mx1", "leader": "b", "members": rows, "commit_index": 5, "applied_index": 4, "alarms": {}}
+    status |= {"failure": None, "storage": "ok"}
     alarms = [ClusterAlarm("clock", "mx1", "a|b").to_value(), ClusterAlarm("storage", "mx2", "full").to_value()]
     found = [NodeHealth.from_status({**status, "cluster_alarms": alarms[:count]}) for count in range(3)]
     assert [each.exit_code for each in found] == [0, 1, 2]

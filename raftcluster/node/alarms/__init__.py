@@ -9,5 +9,6 @@ Begin with `monitor`, whose thread repeats these steps:
    `debouncer` to wait until a condition has lasted, and `ledger` to remember what was announced.
 4. `outlets` runs the operator's command, and publishes a notification.
 
-`alarm` defines an alarm itself. `health` judges a node's status for monitoring systems.
+`alarm` defines an alarm itself. `fitness` judges from a status whether the node can do its job, for which `state_age`
+measures the main evidence. `health` joins that judgement with the alarms, for monitoring systems.
 """

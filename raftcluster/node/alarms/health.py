@@ -8,6 +8,7 @@ from typing import Final, Self
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError
 from raftcluster.node.alarms.alarm import ClusterAlarm
+from raftcluster.node.alarms.fitness import alarmed_reason, unfit_reason
 from raftcluster.status import NodeStatus
 
 LEVELS: Final = ("ok", "warning", "critical", "unknown")
@@ -34,10 +35,11 @@ class NodeHealth:
     def from_status(cls, status: NodeStatus) -> Self:
         """Judge the result of `status()`.
 
-        The level is that of the most urgent alarm. An election or a short restart of a member raises no alarm, so it
-        leaves the level as it is.
+        The level is that of the most urgent alarm. It is `ok` only if the node has also shown in the last seconds that
+        it can do its job. If it has not, and no alarm says so, the result has the warning `not-ready`. An election or a
+        short restart of another member leaves the level as it is.
         """
-        alarms = sorted(_alarms(status), key=lambda each: each.urgency)
+        alarms = sorted(_alarms(status) + _unfitness(status), key=lambda each: each.urgency)
         members = status["members"]
         linked = sum(row["linked"] for row in members)
         figures = {
@@ -83,6 +85,16 @@ class NodeHealth:
         data = " ".join(f"{name}={value}" for name, value in self.performance.items())
         line = f"RAFTCLUSTER {self.level.upper()} - {summary}"
         return f"{line} | {data}" if data else line
+
+
+def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
+    """Return a warning if the node is unfit, and no alarm says so. It is neither sent to peers nor announced."""
+    reason = unfit_reason(status)
+    if not reason or alarmed_reason(status):
+        return []
+    name = status["name"]
+    remedy = f"this is normal for a moment after a start; if it lasts, look at the log of {name}"
+    return [ClusterAlarm("not-ready", name, f"{name} is not ready: {reason}", remedy)]
 
 
 def _alarms(status: NodeStatus) -> list[ClusterAlarm]:

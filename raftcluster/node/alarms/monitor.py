@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import threading
 import time
 from collections import deque
@@ -92,10 +93,17 @@ class AlarmMonitor(Background):
         """The operator's command has yet to run for these changes."""
         self._published: deque[AlarmChange] = deque()
         """These changes were published, and the ledger has yet to learn of it."""
+        self._stepped_at = time.monotonic()
+        """The last step that ran to its end began at this time."""
         self._looked_up = time.monotonic()
         self._jobs: dict[str, threading.Thread] = {}
         """Holds the last thread of each kind of work that may wait."""
         rollback_detector.handlers["alarms"] = self._on_message
+
+    def start(self) -> None:
+        """Start the thread. The time that the node took to open does not count as a stall."""
+        self._stepped_at = time.monotonic()
+        super().start()
 
     def close(self) -> None:
         """End the thread, wait a short time for a command that still runs, and save the ledger."""
@@ -123,6 +131,8 @@ class AlarmMonitor(Background):
         found: AlarmStatus = {
             "alarms": alarms,
             "cluster_alarms": [each.to_value() for each in sorted(self._tracker.shown.values())],
+            "alarms_age": round(time.monotonic() - self._stepped_at, 3),
+            "state_age": None if math.isinf(sample.state_age) else round(sample.state_age, 3),
             "disk_free_bytes": None if sample.disk is None else sample.disk.free_bytes,
         }
         if sample.certificate_days is not None:  # Before the genesis is committed there are no certificates.
@@ -156,6 +166,7 @@ class AlarmMonitor(Background):
         self._send_reports(now, sample)
         self._record_changes(before, tracker.shown)
         self._begin_jobs(now, sample)
+        self._stepped_at = now
 
     def _record_changes(self, before: Mapping[Key, ClusterAlarm], after: Mapping[Key, ClusterAlarm]) -> None:
         """Record an event for each alarm that has ended or begun."""

@@ -12,9 +12,8 @@ from typing import Final, NamedTuple
 from raftcluster.extension import CheckCounts
 from raftcluster.internal import limits
 from raftcluster.node.alarms.conditions import NodeSample
+from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
-BEHIND_SECONDS: Final = 3.0
-"""A member that lacks what was committed this long ago is behind, and not merely slow."""
 DEGRADED_SECONDS: Final = 5.0
 """A node is degraded when it has answered checks without the cluster for this long, which outlasts
 a change of leader."""

@@ -14,6 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.disk_watch import DiskWatch
+from raftcluster.node.alarms.state_age import StateAge
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.status import match_indexes
 from raftcluster.transport import sockets
@@ -52,6 +53,7 @@ class NodeSampler:
         self._has_app = has_app
         self._view: ClusterView | None = None
         """This is the cluster as it was read last. It is read again when its revision changes."""
+        self._state_age = StateAge()
         self._generation = 0
         self._expires = 0.0
         """This is the Unix time at which the first of the certificates of `_generation` expires."""
@@ -117,6 +119,7 @@ class NodeSampler:
         sample = NodeSample(
             name=names.get(replica.me, self._host.name),
             names=names if replica.me in names else {},
+            joining={member: each.name for member, each in view.live().items() if member not in names},
             voters=frozenset(voters),
             leader=replica.engine.leader if replica.has_leader else None,
             links=links,
@@ -127,6 +130,7 @@ class NodeSampler:
             disk_wait=max(self._disk.waiting(), log_wait),
             commit_index=replica.engine.commit_index,
             indexes={**match_indexes(replica), replica.me: replica.engine.applied},
+            state_age=self._state_age.measure(replica),
             is_fetching=replica.is_fetching,
             cluster_alarms=self._extensions.cluster_alarms,
             has_mail=self._has_mail,

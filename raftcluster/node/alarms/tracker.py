@@ -5,8 +5,8 @@ Alarms matter most when the log cannot be written, so members exchange *reports*
 1. A report has the alarms that its sender has found. It is passed on to peers that do not hear the sender.
 2. A member without a report for `DOWN_SECONDS` is down, unless it has a link. The alarms about it stay as they are
    until it returns.
-3. Each report names the *announcer*, which is one of the members that are up. One with an alarm command is preferred,
-   then one that can write to its disk, then one that is no observer, then the one with the lowest id.
+3. Each report names the *announcer*, which is one of the members that are up and have finished joining. One with an
+   alarm command is preferred, then one that can write to its disk, then one that is no observer, then the lowest id.
 4. A node announces only while all members that are up name it and have its ledger. So it knows what its predecessor has
    announced.
 
@@ -25,6 +25,7 @@ from raftcluster.node.alarms import conditions
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.conditions import AlarmCondition, NodeSample
 from raftcluster.node.alarms.debouncer import Debouncer
+from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.alarms.ledger import AlarmChange, AlarmLedger
 from raftcluster.node.alarms.observers import join_observers
 from raftcluster.node.alarms.progress import CheckHistory, LogHistory
@@ -162,7 +163,7 @@ class AlarmTracker:
 
         # Every node derives these alarms for itself. If they were passed on, they would be stale after a partition.
         derived = self._derived.step(now, conditions.of_quorum(sample, down, full), self.alarms)
-        observers = {name for member, name in sample.names.items() if member in sample.observers}
+        observers = {name for member, name in sample.all_names.items() if member in sample.observers}
         other_observers = observers - {sample.name}
         self.own = list(join_observers(reported + derived, other_observers).values())
 
@@ -175,7 +176,8 @@ class AlarmTracker:
         self.shown = join_observers(self.alarms.values(), other_observers)
 
         # Announce only if all reports agree, and no peer's first report is still awaited.
-        announcer = _choose_announcer(reports, sample.observers) if sample.names else ""
+        joined = {member: each for member, each in reports.items() if each.announcer or member == self._me}
+        announcer = _choose_announcer(joined, sample.observers) if sample.names else ""
         self.report = self.report._replace(announcer=announcer, digest=self.ledger.digest)
         reports[self._me] = self.report
         votes = {(each.announcer, each.digest) for each in reports.values() if each.announcer}
@@ -206,18 +208,20 @@ class AlarmTracker:
         behind = self._log.step(self._now, sample)
         series = self._checks.step(self._now, sample.checks)
         lost = {*down, *full}
-        if not sample.names or conditions.spare_voters(sample, lost) < 0:
+        if sample.names and conditions.spare_voters(sample, lost) < 0:
             self._checks.clear()
             return
 
-        if sample.is_fetching:
-            behind[self._me] = True
-        working = sample.names.keys() - lost
-        for member in sorted(behind.keys() & working):
-            if self._should_report_lag(sample, reports, member):
-                yield conditions.of_lag(sample, member, is_advancing=behind[member])
+        is_stale = sample.state_age > BEHIND_SECONDS and sample.leader not in (None, self._me)
+        if self._me not in lost and (sample.is_fetching or is_stale or self._me in behind):
+            yield conditions.of_own_lag(sample, is_slow_to_apply=self._me in behind)
+        working_peers = sample.all_names.keys() - lost - {self._me}
+        for peer in sorted(behind.keys() & working_peers):
+            if self._should_report_lag(sample, reports, peer):
+                yield conditions.of_peer_lag(sample, peer, is_advancing=behind[peer])
 
-        if sample.leader is None and ("catching-up", sample.name) not in self.alarms:
+        # A joining node cannot tell whether a majority runs. It has the alarm `alone` instead.
+        if sample.names and sample.leader is None and ("catching-up", sample.name) not in self.alarms:
             voters = set(sample.voters)
             relays = [each for each in voters & reports.keys() if voters <= {each, *reports[each].links}]
             yield conditions.of_leader(sample, relays)
@@ -231,13 +235,11 @@ class AlarmTracker:
         elif (share := self._checks.late_share()) >= LATE_CHECKS_SHARE:
             yield conditions.of_late_checks(sample, share)
 
-    def _should_report_lag(self, sample: NodeSample, reports: Mapping[str, _Report], member: str) -> bool:
-        """Return True for this node, and for a peer that has lately had a link and does not report its lag itself."""
-        if member == self._me:
-            return True
-        key = ("catching-up", sample.names[member])
-        reports_it_itself = member in reports and reports[member].has_alarm(key)
-        return member in self._linked and not reports_it_itself
+    def _should_report_lag(self, sample: NodeSample, reports: Mapping[str, _Report], peer: str) -> bool:
+        """Return True if the peer has lately had a link, and does not report its lag itself."""
+        key = ("catching-up", sample.all_names[peer])
+        reports_it_itself = peer in reports and reports[peer].has_alarm(key)
+        return peer in self._linked and not reports_it_itself
 
     def _find_unheard(self, sample: NodeSample, peers: set[str], before: float) -> set[str]:
         """Return the peers whose reports are overdue, and forget former members. `before` is the last step's time."""

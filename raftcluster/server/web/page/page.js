@@ -40,7 +40,8 @@ function showSummary(own, members) {
   const linked = voters.filter((each) => each.linked).length;
   const quorum = Math.floor(voters.length / 2) + 1;
   const votes = `${linked} of ${count(voters.length, "voter")} linked`;
-  if (!leader || linked < quorum) {
+  // During an ordinary election there is no alarm, and the headline stays as it is.
+  if ((!leader || linked < quorum) && overview.alarms.length) {
     const detail = [`${votes}, ${quorum} needed.`, ...callParts("outageNote", own)].join(" ");
     return showHeadline("critical", linked < quorum ? "No quorum" : "No leader", detail);
   }
@@ -49,7 +50,8 @@ function showSummary(own, members) {
   const headline = ["All is well", "Working, but needs attention", "Needs attention now"][level];
   const observers = members.filter(isObserver);
   const observing = observers.length ? ` ${observersLinked(observers)}.` : "";
-  showHeadline(LEVELS[level], headline, `${leader.name} leads. ${votes}: ${spare}.${observing}`);
+  const detail = leader && linked >= quorum ? `${leader.name} leads. ${votes}: ${spare}.` : `No leader yet. ${votes}.`;
+  showHeadline(LEVELS[level], headline, detail + observing);
 }
 
 function showAlarms(members) {
