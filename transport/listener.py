@@ -17,11 +17,14 @@ from functools import partial
 from typing import Final
 
 from raftcluster.internal import limits
+from raftcluster.internal.background import BackgroundTask
 from raftcluster.transport import sockets
 from raftcluster.transport.refusals import LOGGER
 from raftcluster.transport.sockets import Socket
 
 _NO_DESCRIPTORS_SECONDS: Final = 0.2  # pause when the process has no descriptors left
+_IDLE_SECONDS: Final = 5.0
+"""Without a connection a step ends after this time, which shows that the thread works."""
 
 
 class Listener:
@@ -39,7 +42,10 @@ class Listener:
         self._condition = threading.Condition()
         self._handshakes: dict[Socket, tuple[float, str]] = {}  # socket -> (begin, host), oldest first
         self._threads: set[threading.Thread] = set()
-        self._accepting = threading.Thread(target=self._run, name="raftcluster-accept", daemon=True)
+        self._accepting = BackgroundTask("accept", self._accept)
+        self._poller = select.poll()  # `select` fails for descriptors above 1,023.
+        self._poller.register(self._socket, select.POLLIN)
+        self._poller.register(self._stop, select.POLLIN)
 
     def start(self) -> None:
         """Begin to accept."""
@@ -54,8 +60,7 @@ class Listener:
             self._stopping = True
             self._condition.notify_all()
         os.eventfd_write(self._stop, 1)
-        if self._accepting.is_alive():  # `start` may have failed
-            self._accepting.join()
+        self._accepting.close()
         self._socket.close()
         os.close(self._stop)
         with self._condition:
@@ -66,24 +71,20 @@ class Listener:
         for thread in threads:
             thread.join(max(0.0, deadline - time.monotonic()))
 
-    def _run(self) -> None:
-        poller = select.poll()
-        poller.register(self._socket, select.POLLIN)
-        poller.register(self._stop, select.POLLIN)
-        stop = select.poll()  # `select` fails for descriptors above 1,023, which a process without free ones has.
-        stop.register(self._stop, select.POLLIN)
-        while not self._stopping:
-            poller.poll()
-            if not self._wait_for_slot():
-                return
-            try:
-                accepted = sockets.accept(self._socket)
-            except OSError as error:
-                LOGGER.error("cannot accept a connection: %s", error)
-                stop.poll(1000 * _NO_DESCRIPTORS_SECONDS)
-                continue
-            if accepted is not None:
-                self._start_handshake(*accepted)
+    def _accept(self) -> float | None:
+        """Wait for one connection, and begin its handshake. This is the step of the accept thread."""
+        if not self._poller.poll(1000 * _IDLE_SECONDS):
+            return 0.0
+        if not self._wait_for_slot():
+            return None
+        try:
+            accepted = sockets.accept(self._socket)
+        except OSError as error:
+            LOGGER.error("cannot accept a connection: %s", error)
+            return _NO_DESCRIPTORS_SECONDS
+        if accepted is not None:
+            self._start_handshake(*accepted)
+        return 0.0
 
     def _wait_for_slot(self) -> bool:
         """False when the listener is being closed."""

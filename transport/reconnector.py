@@ -20,6 +20,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.background import Background
 from raftcluster.transport import sockets
 from raftcluster.transport.connect import NoReverseLink
 from raftcluster.transport.dial_turns import DialTurns
@@ -30,7 +31,7 @@ from raftcluster.transport.trust import PeerConnection
 _STABLE_SECONDS: Final = 1.0  # A link that ends sooner counts as a failed dial, against reconnect storms.
 
 
-class Reconnector:
+class Reconnector(Background):
     """Dials one peer until it is connected, and again whenever the link is lost or to be replaced."""
 
     def __init__(
@@ -49,6 +50,7 @@ class Reconnector:
 
         For `delay` seconds the peer may dial first. `turns` is shared by all reconnectors of a node.
         """
+        super().__init__(f"dial-{node_id}")
         self._turns = turns or DialTurns()
         self._delay = delay
         self._peers_lead_until = time.monotonic() + delay
@@ -67,17 +69,17 @@ class Reconnector:
         self._newest: PeerConnection | None = None
         self._relink: PeerConnection | None = None
         """The link over which the peer has asked for a new one while a dial was under way."""
-        self._stopping = False
         self._failures = 0
         self._not_before = 0.0
         self._hurried = False  # since the last dial began: if that fails, the next one follows at once
         self._socket: Socket | None = None
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-dial-{node_id}", daemon=True)
+        self._failure_level = logging.INFO
+        """Only the first of the failures between two links is logged at the level INFO."""
 
     def start(self) -> None:
         """Begin to dial. Raises `Unavailable` when no thread can be started."""
         try:
-            self._thread.start()
+            super().start()
         except RuntimeError as error:
             text = f"cannot dial {self.node_id}: {error}"
             raise Unavailable(text, subject=self.node_id, remedy="allow this process more threads") from error
@@ -127,63 +129,59 @@ class Reconnector:
     def stop(self) -> None:
         """End the thread soon; `join` waits for it. Thread: any."""
         with self._condition:
-            self._stopping = True
+            self._closed.set()
             self._condition.notify()
             if self._socket is not None:
                 sockets.abort(self._socket)
 
-    def join(self, timeout: float) -> None:
-        """Wait for the thread. Name resolution cannot be interrupted."""
-        self._thread.join(timeout)
-
-    @property
-    def ended(self) -> bool:
-        """True when the thread has ended."""
-        return not self._thread.is_alive()
-
-    def _run(self) -> None:
-        level = logging.INFO  # Only the first of the failures between two links is logged.
-        while self._wait_until_due():
-            longest = limits.DIAL_MAX_SECONDS
-            try:
-                connection = self._dial(self._on_socket)
-            except Refused as refused:
-                self._log.note(self._label(), refused)
-                longest = limits.REFUSED_SECONDS
-            except NoReverseLink:
-                longest = limits.REFUSED_SECONDS
-            except (OSError, RaftclusterError) as error:
-                LOGGER.log(level, "cannot dial %s: %s", self._label(), error)
-                level = logging.DEBUG
-            except Exception:  # noqa: BLE001 - After a defect the next dial may still succeed.
-                LOGGER.exception("dialling %s failed", self._label())
-            else:
-                level = logging.INFO
-                with self._condition:
-                    self._failures = 0
-                    self._socket = None
-                    self._newest, self._dialling = connection, False
-                    if not self._delay:  # The peer closes its own link for this one.
-                        self._accepted = None
-                    if self._relink is not None and not _is_newer(connection, self._relink):
-                        self._wanted = True
-                self._on_link(connection)
-                continue
+    def _step(self) -> float:
+        if self._wait_until_due() and (connection := self._try_to_dial()) is not None:
+            self._failure_level = logging.INFO
             with self._condition:
-                self._wanted, self._dialling = True, False
+                self._failures = 0
                 self._socket = None
-                self._back_off(longest)
+                self._newest, self._dialling = connection, False
+                if not self._delay:  # The peer closes its own link for this one.
+                    self._accepted = None
+                if self._relink is not None and not _is_newer(connection, self._relink):
+                    self._wanted = True
+            self._on_link(connection)
+        return 0.0
+
+    def _try_to_dial(self) -> PeerConnection | None:
+        """Dial once. If that fails in any way, plan the next dial."""
+        connection = None
+        longest = limits.DIAL_MAX_SECONDS
+        try:
+            connection = self._dial(self._on_socket)
+        except Refused as refused:
+            self._log.note(self._label(), refused)
+            longest = limits.REFUSED_SECONDS
+        except NoReverseLink:
+            longest = limits.REFUSED_SECONDS
+        except (OSError, RaftclusterError) as error:
+            LOGGER.log(self._failure_level, "cannot dial %s: %s", self._label(), error)
+            self._failure_level = logging.DEBUG
+        finally:
+            if connection is None:
+                with self._condition:
+                    self._wanted = True
+                    self._dialling = False
+                    self._socket = None
+                    self._back_off(longest)
+        return connection
 
     def _wait_until_due(self) -> bool:
         """Wait until a dial is wanted and may begin. Returns False when the thread is to end."""
         turn_at = None
         with self._condition:
-            while not self._stopping:
+            while not self._closed.is_set():
                 now = time.monotonic()
                 pause = max(self._not_before, self._peers_lead_until) - now
                 is_wanted = self._wanted and self._accepted is None
                 if not is_wanted:
                     turn_at = None
+                    self._supervised.note_working()
                 elif pause <= 0:
                     turn_at = turn_at or self._turns.take(self.node_id, now)
                     pause = turn_at - now
@@ -210,7 +208,7 @@ class Reconnector:
     def _on_socket(self, sock: Socket) -> None:
         with self._condition:
             self._socket = sock
-            if self._stopping:
+            if self._closed.is_set():
                 raise OSError("stopping")
 
 

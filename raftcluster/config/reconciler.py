@@ -20,6 +20,7 @@ from raftcluster.config.machine import NAME, read_effective, read_entry, read_re
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 
@@ -104,22 +105,22 @@ class _Target:
             self.problem = ""
 
 
-class ConfigReconciler:
+class ConfigReconciler(Background):
     """Calls a process's registered functions on one thread, which begins with the first of them. Thread: any."""
 
     def __init__(
         self, name: str, read: ReadChanged, report: Callable[[int, str], None], confirm: Callable[[], object]
     ) -> None:
         """`confirm` is a linearizable read."""
-        self._name = name
+        super().__init__(f"config-{name}")
         self._read = read
         self._report = report
         self._confirm = confirm
         self._lock = threading.Lock()
         self._targets: list[_Target] = []
-        self._wake = threading.Event()
-        self._closed = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._has_waited_for_quorum = False
+        self._failures = 0
+        """This many steps in a row have left something to apply or to report."""
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
 
@@ -129,11 +130,7 @@ class ConfigReconciler:
         if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
             raise invalid("lifetime", lifetime, "give seconds, more than 0")
         with self._lock:
-            if self._thread is None and not self._closed.is_set():
-                name = f"raftcluster-config-{self._name}"
-                thread = threading.Thread(target=self._run, name=name, daemon=True)
-                thread.start()
-                self._thread = thread
+            self.start()
             self._targets.append(_Target(prefix, apply, lifetime or math.inf, needs_quorum))
         self._wake.set()
 
@@ -144,34 +141,16 @@ class ConfigReconciler:
         text = f"the configuration is not applied: {problems} ({remedy})"
         return {"config": text} if problems else {}
 
-    def wake(self) -> None:
-        """The configuration has changed. Never waits."""
-        self._wake.set()
-
-    def close(self) -> None:
-        """End the thread and wait for it, unless this is called on it. Idempotent."""
-        with self._lock:
-            self._closed.set()
-            thread = self._thread
-        self._wake.set()
-        if thread is not None and thread is not threading.current_thread():
-            thread.join()
-
-    def _run(self) -> None:
-        failures = 0
-        self._catch_up()
-        while not self._closed.is_set():
-            pause = min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(failures, 16)) if failures else math.inf
-            pause = min([pause, *(each.due - time.monotonic() for each in list(self._targets))])
-            self._wait(None if pause == math.inf else max(pause, RETRY_SECONDS))
-            self._wake.clear()
-            if self._closed.is_set():
-                return
-            failures = 0 if self._reconcile() else failures + 1
-
-    def _wait(self, seconds: float | None) -> None:
-        """Wait for a change, at most `seconds`. A worker polls instead."""
-        self._wake.wait(seconds)
+    def _step(self) -> float:
+        if not self._has_waited_for_quorum:
+            self._catch_up()
+            self._has_waited_for_quorum = True
+            return 0.0
+        self._failures = 0 if self._reconcile() else self._failures + 1
+        pauses = [each.due - time.monotonic() for each in list(self._targets)]
+        if self._failures:
+            pauses.append(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(self._failures, 16)))
+        return max(min(pauses), RETRY_SECONDS)
 
     def _catch_up(self) -> None:
         """Wait for a quorum, but not for long.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -84,8 +83,8 @@ class _PollingReconciler(ConfigReconciler):
         (versions, revision), *values = self._client.stream("config.changed", prefix=prefix, known=known)
         return PrefixValues(versions, dict(values), revision)
 
-    def _wait(self, seconds: float | None) -> None:
-        end = math.inf if seconds is None else time.monotonic() + seconds
+    def _pause(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
         while not self._wake.wait(POLL_SECONDS) and time.monotonic() < end:
             before = self._revision
             self._revision = None

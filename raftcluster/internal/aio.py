@@ -15,7 +15,7 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
 from weakref import WeakSet
@@ -23,6 +23,7 @@ from weakref import WeakSet
 from raftcluster.internal import forks
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.internal.wakes import TaskWake
 
 S = TypeVar("S")
@@ -233,6 +234,19 @@ class Followers:
 # ---- event loops on threads
 
 
+async def repeat(name: str, step: Callable[[], Awaitable[None]], seconds: float) -> None:
+    """Run `step` every `seconds` until this is cancelled. It is supervised under `name`, as a `Background` is."""
+    supervised = SupervisedPart(name)
+    while True:
+        await asyncio.sleep(seconds)
+        try:
+            await step()
+        except Exception as error:  # noqa: BLE001 - It is logged, and raises an alarm.
+            await asyncio.sleep(supervised.note_defect(error))
+        else:
+            supervised.note_working()
+
+
 class LoopThread:
     """A daemon thread that runs an event loop, from its construction until `close`.
 
@@ -241,7 +255,7 @@ class LoopThread:
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = SupervisedPart(name).new_thread(self._run)
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:

@@ -1,42 +1,125 @@
-"""The base of the parts of a node that have a thread of their own."""
+"""The one loop of all background work: take a step, pause, and after a defect raise an alarm and try again."""
 
 from __future__ import annotations
 
+import logging
+import math
 import threading
 from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal.supervision import SupervisedPart
+
+UNTIL_WOKEN: Final = math.inf
+"""A step returns this pause if there is nothing to do before the next `wake`."""
+
+log = logging.getLogger("raftcluster.background")
 
 
 class Background(ABC):
-    """A daemon thread that runs `_run` from `start` until `close`. Thread: any."""
+    """A supervised thread that repeats `_step` from `start` until `close`. Any thread may call its methods."""
 
-    def __init__(self, name: str, *, is_needed: bool = True, close_seconds: float | None = None) -> None:
-        """Prepare the thread, which never starts unless `is_needed` is true.
+    def __init__(
+        self,
+        name: str,
+        *,
+        is_needed: bool = True,
+        first_pause: float = 0.0,
+        postpone_seconds: float | None = None,
+        close_seconds: float | None = None,
+    ) -> None:
+        """Prepare the thread.
 
-        `close` waits for the thread for `close_seconds`, and by default until it has ended.
+        Args:
+            name: The thread is called `raftcluster-NAME`, also in the log and in the alarm.
+            is_needed: Unless this is true, the thread never starts.
+            first_pause: The seconds before the first step.
+            postpone_seconds: The pause after a step has raised `RaftclusterError`, as calls do without a quorum or
+                while the node stops. With None, such an error is a defect like any other exception.
+            close_seconds: The longest wait of `close` for the thread. With None it waits until that has ended.
         """
-        self._is_needed, self._close_seconds = is_needed, close_seconds
-        self._closed, self._wake = threading.Event(), threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"raftcluster-{name}", daemon=True)
+        self._is_needed = is_needed
+        self._first_pause = first_pause
+        self._postpone_seconds = postpone_seconds
+        self._close_seconds = close_seconds
+        self._closed = threading.Event()
+        self._wake = threading.Event()
+        self._supervised = SupervisedPart(f"raftcluster-{name}")
+        self._thread: threading.Thread | None = None
+        self._thread_lock = threading.Lock()
+
+    @property
+    def is_running(self) -> bool:
+        """True from the start of the thread until its end."""
+        return self._thread is not None and self._thread.is_alive()
 
     def start(self) -> None:
-        if self._is_needed:
-            self._thread.start()
+        """Start the thread, unless it was started or closed before. Raises `RuntimeError` if the system refuses."""
+        with self._thread_lock:
+            if self._is_needed and self._thread is None and not self._closed.is_set():
+                thread = self._supervised.new_thread(self._run)
+                thread.start()
+                self._thread = thread
 
     def wake(self) -> None:
-        """End the pause of a thread that waits for work."""
+        """End the pause between two steps. This never waits, and does not shorten the pause after a defect."""
         self._wake.set()
 
     def join(self, seconds: float | None = None) -> None:
         """Wait for the end of the thread, unless this is called on it."""
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(seconds)
+        with self._thread_lock:
+            thread = self._thread
+        if thread is not None and thread.is_alive() and thread is not threading.current_thread():
+            thread.join(seconds)
 
     def close(self) -> None:
-        """End the thread after its current step. Idempotent."""
+        """End the thread after its current step. A second call does nothing."""
         self._closed.set()
         self._wake.set()
         self.join(self._close_seconds)
 
     @abstractmethod
+    def _step(self) -> float | None:
+        """Do the work that is due. Return the seconds until the next step, or None if the work is done for good.
+
+        A step that returns shows that the part works. One that may last for ever must call `note_working` itself.
+        """
+
+    def _pause(self, seconds: float) -> None:
+        """Wait between two steps. A part that waits for something else than `wake` overrides this."""
+        self._wake.wait(None if seconds == UNTIL_WOKEN else seconds)
+
+    def _finish(self) -> None:
+        """Do the last work before the thread ends."""
+
     def _run(self) -> None:
-        """Work until `_closed` is set."""
+        pause: float | None = self._first_pause
+        while pause is not None and not self._closed.is_set():
+            try:
+                if pause > 0:
+                    self._pause(pause)
+                self._wake.clear()
+                pause = None if self._closed.is_set() else self._step()
+                self._supervised.note_working()
+            except BaseException as error:  # noqa: BLE001 - A program's callback may even raise `SystemExit`.
+                if isinstance(error, RaftclusterError) and self._postpone_seconds is not None:
+                    log.debug("the thread %s has to wait: %s", self._supervised.name, error)
+                    pause = self._postpone_seconds
+                else:
+                    self._closed.wait(self._supervised.note_defect(error))
+                    pause = 0.0
+        self._finish()
+        self._supervised.note_working()  # A part may be closed while its node goes on.
+
+
+class BackgroundTask(Background):
+    """Background work whose step is a function. A function that returns None runs until it has succeeded once."""
+
+    def __init__(self, name: str, step: Callable[[], float | None], *, close_seconds: float | None = None) -> None:
+        super().__init__(name, close_seconds=close_seconds)
+        self._function = step
+
+    def _step(self) -> float | None:
+        return self._function()

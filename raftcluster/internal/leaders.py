@@ -87,13 +87,13 @@ class LeaderCallback(Background, Closing):
             self._items.close()
         super().close()
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            with suppress(RaftclusterError), self._watch() as self._items:
-                while not self._closed.is_set() and (item := next(self._items, None)):
-                    self._pass(item["leader"])
-            self._pass(None)
-            self._closed.wait(RETRY_SECONDS)
+    def _step(self) -> float:
+        with suppress(RaftclusterError), self._watch() as self._items:
+            while not self._closed.is_set() and (item := next(self._items, None)):
+                self._pass(item["leader"])
+                self._supervised.note_working()
+        self._pass(None)
+        return RETRY_SECONDS
 
     def _pass(self, leader: str | None) -> None:
         if self._passed != [leader] and not self._closed.is_set():

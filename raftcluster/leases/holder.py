@@ -446,6 +446,9 @@ class Lease:
     def _run_renewer(self, end: Future[None]) -> None:
         try:
             self._renew_until_lost()
+        except Exception as error:
+            log.exception("the renewal of the lease %s has failed", self.name)
+            self._lose(f"its renewal has failed with {type(error).__name__}")
         finally:
             end.set_result(None)
 

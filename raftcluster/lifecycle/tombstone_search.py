@@ -58,7 +58,9 @@ class TombstoneSearch(Background):
                 invalid one it raises `RaftclusterError`, and the search goes on.
             is_leaderless: It says whether there is no leader, and may raise `RaftclusterError` if the node has stopped.
         """
-        super().__init__("seek", close_seconds=interval_s)  # A connection attempt ends by itself.
+        # `close` need not wait long, because a connection attempt ends by itself.
+        super().__init__("seek", close_seconds=interval_s, first_pause=interval_s, postpone_seconds=interval_s)
+        self._was_leaderless = False
         self._cluster_id = cluster_id
         self._peers = peers
         self._own = own
@@ -90,13 +92,9 @@ class TombstoneSearch(Background):
             return False
         return True
 
-    def _run(self) -> None:
-        was_leaderless = False
-        while not self._closed.wait(self._interval_s):
-            try:
-                before = was_leaderless
-                was_leaderless = self._is_leaderless()
-                if before and was_leaderless:
-                    self.look()
-            except RaftclusterError as error:
-                log.debug("no search for a tombstone: %s", error)
+    def _step(self) -> float:
+        before = self._was_leaderless
+        self._was_leaderless = self._is_leaderless()
+        if before and self._was_leaderless:
+            self.look()
+        return self._interval_s

@@ -90,26 +90,22 @@ class AddressAnnouncer(Background):
     def __init__(
         self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]
     ) -> None:
-        super().__init__(f"move-{host.name}", is_needed=bool(node.get("announce")))
+        super().__init__(f"move-{host.name}", is_needed=bool(node.get("announce")), postpone_seconds=RETRY_SECONDS)
         self._host = host
         self._directory = directory
         self._node = node
         self._open = open_stream
 
-    def _run(self) -> None:
+    def _step(self) -> float | None:
         address = [*self._node["advertise"]]
-        while not self._closed.is_set():
-            try:
-                view = self._host.query("cluster", ClusterView.read)
-                me = view.members.get(self._host.id)
-                if me is not None and [me.host, me.port] == address:
-                    self._directory.update_node(announce=False)
-                    log.info("the cluster has recorded this node's new address %s:%s", *address)
-                    return
-                self._announce(sorted(set(view.live()) - {self._host.id}), address)
-            except RaftclusterError as error:
-                log.debug("the new address is not announced yet: %s", error)
-            self._closed.wait(RETRY_SECONDS)
+        view = self._host.query("cluster", ClusterView.read)
+        me = view.members.get(self._host.id)
+        if me is not None and [me.host, me.port] == address:
+            self._directory.update_node(announce=False)
+            log.info("the cluster has recorded this node's new address %s:%s", *address)
+            return None
+        self._announce(sorted(set(view.live()) - {self._host.id}), address)
+        return RETRY_SECONDS
 
     def _announce(self, peers: list[str], address: list[Any]) -> None:
         try:

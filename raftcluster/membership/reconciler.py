@@ -250,15 +250,12 @@ class Reconciler(Background):
         self._troubles = troubles
         return again
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            self._wake.clear()
-            try:
-                pause = self.step()
-            except (RaftclusterError, OSError) as error:  # the replica or the disk has failed for now
-                self._troubles = {_code(error): str(error)}
-                pause = self._interval_s
-            self._wake.wait(pause)
+    def _step(self) -> float:
+        try:
+            return self.step()
+        except (RaftclusterError, OSError) as error:  # the replica or the disk has failed for now
+            self._troubles = {_code(error): str(error)}
+            return self._interval_s
 
     def _applied(self, index: int) -> None:
         """Tick thread. Raises `DataVersion`, which stops the node before it applies another entry, when a feature was

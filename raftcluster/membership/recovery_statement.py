@@ -93,7 +93,7 @@ class RecoveryInquiry(Background):
     """
 
     def __init__(self, host: Host, links: Links, *, look_s: float = LOOK_SECONDS) -> None:
-        super().__init__(f"inquiry-{host.name}")
+        super().__init__(f"inquiry-{host.name}", first_pause=look_s, postpone_seconds=look_s)
         self._host = host
         self._links = links
         self._look_s = look_s
@@ -109,7 +109,7 @@ class RecoveryInquiry(Background):
         """Stop, and abort the current request."""
         self._closed.set()
         self._abort()
-        self.join()
+        super().close()
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""
@@ -130,14 +130,11 @@ class RecoveryInquiry(Background):
             "To keep the old cluster instead, remove the recovered member here with raftcluster members remove"
         }
 
-    def _run(self) -> None:
-        while not self._closed.wait(self._look_s):
-            try:
-                view = self._host.query("cluster", ClusterView.read)
-            except RaftclusterError:  # the node is closing, or has failed
-                continue
-            if view.facts is not None:
-                self._look(view, view.facts.cluster_id)
+    def _step(self) -> float:
+        view = self._host.query("cluster", ClusterView.read)
+        if view.facts is not None:
+            self._look(view, view.facts.cluster_id)
+        return self._look_s
 
     def _look(self, view: ClusterView, cluster_id: str) -> None:
         linked = {*self._links.links(), self._host.id}

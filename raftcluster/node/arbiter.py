@@ -8,12 +8,10 @@ leadership while the others have no link with each other.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
-from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
 from raftcluster.transport.ports import Links
@@ -45,16 +43,18 @@ class Arbiter(Background):
     """Passes the leadership on whenever this node has it. Its thread runs only if the node is an arbiter."""
 
     def __init__(self, runtime: Runtime, links: Links, facts: Mapping[str, Any]) -> None:
-        super().__init__("arbiter", is_needed=bool(facts.get(ARBITER)))
+        super().__init__(
+            "arbiter",
+            is_needed=bool(facts.get(ARBITER)),
+            first_pause=ARBITER_LOOK_SECONDS,
+            postpone_seconds=ARBITER_LOOK_SECONDS,
+        )
         self._runtime = runtime
         self._links = links
         self._facts = facts
 
-    def _run(self) -> None:
-        while not self._closed.wait(ARBITER_LOOK_SECONDS):
-            with suppress(RaftclusterError):  # A node that does not answer does not stay the leader.
-                if self._runtime.call(self._transfer):
-                    self._closed.wait(ARBITER_RETRY_SECONDS)
+    def _step(self) -> float:
+        return ARBITER_RETRY_SECONDS if self._runtime.call(self._transfer) else ARBITER_LOOK_SECONDS
 
     def _transfer(self, replica: Replica) -> bool:
         """Begin to move the leadership to a voter that would keep it. This runs on the tick thread.

@@ -66,7 +66,7 @@ class Auditor(Background):
         trails: Sequence[AuditTrail],
     ) -> None:
         """`label` names a member that is not in the tables yet: a joining node hears of the leader first."""
-        super().__init__(f"audit-{host.name}")
+        super().__init__(f"audit-{host.name}", first_pause=INTERVAL_SECONDS)
         self._label = label
         self._host = host
         self._directory = directory
@@ -136,26 +136,29 @@ class Auditor(Background):
         self._changed.set()
         self._wake.set()
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            self._wake.wait(INTERVAL_SECONDS)
-            self._wake.clear()
-            self._record_posted()
-            try:
-                if self._changed.is_set():
-                    self._closed.wait(GATHER_SECONDS)
-                    self._compare()
-                self._report_changes()
-                self._check_leader()
-            except Unavailable as error:  # The node is closing, or the tick thread is late.
+    def _step(self) -> float:
+        self._record_posted()
+        is_complete = False
+        try:
+            if self._changed.is_set():
+                self._closed.wait(GATHER_SECONDS)
+                self._compare()
+            self._report_changes()
+            self._check_leader()
+            is_complete = True
+        except Unavailable as error:  # The node is closing, or the tick thread is late.
+            log.debug("audit postponed: %s", error)
+        except RaftclusterError as error:
+            if not self._has_failed:
+                self._has_failed = True
+                self._recorder.note("node-failed", reason=str(error))
+        finally:
+            if not is_complete:  # The next step looks at everything again.
                 self._changed.set()
                 self._next_full_report = 0.0
-                log.debug("audit postponed: %s", error)
-            except RaftclusterError as error:
-                self._changed.set()
-                if not self._has_failed:
-                    self._has_failed = True
-                    self._recorder.note("node-failed", reason=str(error))
+        return INTERVAL_SECONDS
+
+    def _finish(self) -> None:
         self._record_posted()
         if self._final_event is not None:
             self._recorder.note(self._final_event)

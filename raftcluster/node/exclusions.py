@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from queue import SimpleQueue
 from typing import Any, Final
 
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence
@@ -19,6 +18,7 @@ from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDe
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.app_option import with_app_option
+from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
 from raftcluster.storage.sector_file import SectorFile
@@ -35,7 +35,7 @@ REASONS: Final = {
 REMEDY: Final = "run raftcluster rejoin on {}; if the others have no quorum, raftcluster recover"
 
 
-class Exclusions:
+class Exclusions(Background):
     """Owns a node's rollback detector and table comparer, and saves their evidence on a thread of its own."""
 
     def __init__(
@@ -56,6 +56,7 @@ class Exclusions:
             Excluded: The evidence says that this node is excluded.
             StorageFailed: The file of evidence is damaged.
         """
+        super().__init__("receipts")
         self._directory = directory
         self._facts = facts
         self._replica = replica
@@ -65,22 +66,16 @@ class Exclusions:
         evidence = self._read()
         if replica.me in evidence.excluded:
             self._stop(evidence.excluded[replica.me])
-        self._saves: SimpleQueue[tuple[dict[str, Any], Callable[[bool], None]] | None] = SimpleQueue()
-        self._thread = threading.Thread(target=self._run, name="raftcluster-receipts", daemon=True)
+        self._saves: deque[tuple[dict[str, Any], Callable[[bool], None]]] = deque()
         ports = RollbackDetectorPorts(
             save=self._save_later, stop=self._stop, on_excluded=self._on_excluded, on_forked=self._on_forked
         )
         self.rollback_detector = RollbackDetector(replica, evidence, ports)
         self.table_comparer = TableComparer(replica, self.rollback_detector, self._on_disagreement)
 
-    def start(self) -> None:
-        """Begin to save the evidence."""
-        self._thread.start()
-
     def close(self) -> None:
         """Save the evidence that is not saved yet. Call this after the tick thread has ended."""
-        self._saves.put(None)
-        self._thread.join()
+        super().close()
         if self.rollback_detector.is_dirty:
             self._write(self.rollback_detector.evidence.to_value())
 
@@ -117,7 +112,8 @@ class Exclusions:
         return {member.node_id: member.name for member in members if member.role != "removed"}
 
     def _save_later(self, evidence: dict[str, Any], on_saved: Callable[[bool], None]) -> None:
-        self._saves.put((evidence, on_saved))
+        self._saves.append((evidence, on_saved))
+        self.wake()
 
     def _stop(self, reason: str) -> None:
         error = _error(self._facts["name"], reason)
@@ -146,10 +142,16 @@ class Exclusions:
         # `recover` makes a new cluster in the same directory, and the former cluster's evidence does not count there.
         return evidence if stored.get("cluster_id") == self._facts["cluster_id"] else Evidence()
 
-    def _run(self) -> None:
-        for evidence, on_saved in iter(self._saves.get, None):
+    def _step(self) -> float:
+        while self._saves:
+            evidence, on_saved = self._saves[0]
             is_saved = self._write(evidence)
+            self._saves.popleft()
             self._replica.ports.post(partial(on_saved, is_saved))
+        return UNTIL_WOKEN
+
+    def _finish(self) -> None:
+        self._step()
 
     def _write(self, evidence: Mapping[str, Any]) -> bool:
         """Store the evidence, and return True if that has succeeded."""

@@ -10,6 +10,7 @@ from typing import Final, Protocol
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Proposal
+from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.objects.batch_command import FEATURE
 
 Submit = Callable[[Proposal], None]
@@ -36,6 +37,8 @@ class BatchGate:
         self._refuse = refuse
         self._is_open = False
         self._held: list[tuple[Proposal, Submit]] = []
+        self._supervised = SupervisedPart("raftcluster-batches")
+        """The work is not retried after a defect, because that might send a command which was refused."""
         self._lock = threading.Lock()
         """This lock guards `_is_open` and `_held`. The thread runs exactly while that is not empty."""
 
@@ -46,7 +49,7 @@ class BatchGate:
                 if len(self._held) >= limits.PENDING_COMMANDS:
                     raise Unavailable(f"too many batches wait for {FEATURE}", subject=FEATURE, remedy="ask again")
                 if not self._held:
-                    threading.Thread(target=self._run, name="raftcluster-batches", daemon=True).start()
+                    self._supervised.new_thread(self._run).start()
                 self._held.append((proposal, then))
                 return
         then(proposal)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -48,6 +49,10 @@ class ObjectUpkeep(Background):
             is_leader: A function that returns whether this node leads.
         """
         super().__init__("objects", is_needed=bool(definitions))
+        self._members_changed = threading.Event()
+        """This is set if the members may have changed since the last step."""
+        self._announce_at = 0.0
+        self._woken_at = time.monotonic()
         self._host = host
         self._definitions = definitions
         self._schemas = schemas
@@ -57,7 +62,7 @@ class ObjectUpkeep(Background):
         """The screening of each object by its name. A host that has no log needs none."""
         self._incomplete: set[str] = set()
         """When the catalogs of these objects were last read, a member had not announced the running version."""
-        host.on_apply("cluster", lambda index: self.wake())  # The members may have changed.
+        host.on_apply("cluster", self._on_cluster_command)
 
     def announce(self) -> bool:
         """Update each catalog that does not show this program's class or the present members.
@@ -84,20 +89,22 @@ class ObjectUpkeep(Background):
         """If this node leads, have the cluster remove the rows that have expired."""
         self._for_each_object(self._sweep)
 
-    def _run(self) -> None:
-        announce_at = 0.0
-        woken_at = time.monotonic()
-        while not self._closed.is_set():
-            if time.monotonic() >= announce_at:
-                defers_to_leader = time.monotonic() - woken_at < SETTLED_SECONDS
-                is_done = self._for_each_object(partial(self._announce, defers_to_leader=defers_to_leader))
-                is_settled = is_done and self._incomplete.isdisjoint(self._running())
-                announce_at = time.monotonic() + SETTLED_SECONDS if is_settled else 0.0
-            self._sweep_all()
-            if self._wake.wait(OBJECT_UPKEEP_SECONDS):
-                self._wake.clear()
-                announce_at = 0.0
-                woken_at = time.monotonic()
+    def _step(self) -> float:
+        if self._members_changed.is_set():
+            self._members_changed.clear()
+            self._announce_at = 0.0
+            self._woken_at = time.monotonic()
+        if time.monotonic() >= self._announce_at:
+            defers_to_leader = time.monotonic() - self._woken_at < SETTLED_SECONDS
+            is_done = self._for_each_object(partial(self._announce, defers_to_leader=defers_to_leader))
+            is_settled = is_done and self._incomplete.isdisjoint(self._running())
+            self._announce_at = time.monotonic() + SETTLED_SECONDS if is_settled else 0.0
+        self._sweep_all()
+        return OBJECT_UPKEEP_SECONDS
+
+    def _on_cluster_command(self, index: int) -> None:
+        self._members_changed.set()
+        self.wake()
 
     def _running(self) -> list[str]:
         """Return the names of the objects that run now.

@@ -54,9 +54,10 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, LoopThread, Mailbox, release_in_forks, stop_listening
+from raftcluster.internal.aio import AsyncIteration, LoopThread, Mailbox, release_in_forks, repeat, stop_listening
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.request_ids import once
+from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.without_mail import without_mail
 from raftcluster.leases import machine as lease
 from raftcluster.server import access, admin, api
@@ -150,11 +151,15 @@ class CallServer:
             MissingPrivilege: This user may not create the socket, or not give it to the group.
             Refusal: The socket cannot be created for another reason, or the group does not exist.
         """
-        thread = LoopThread(self._name)
+        # A host that waits for its cluster has a server, but no node yet.
+        supervision = getattr(self._node, "supervision", Supervision())
+        with supervision.adopting():
+            thread = LoopThread(self._name)
         self._mailbox = Mailbox(thread.loop, self._on_answer)
         try:
             self.about = self._first_facts()
-            thread.run(self._open(thread.loop))
+            with supervision.adopting():
+                thread.run(self._open(thread.loop))
         except (OSError, KeyError) as error:
             thread.close()
             raise _refusal(error, self.path) from error
@@ -413,24 +418,22 @@ class CallServer:
                 raise MissingPrivilege(text, subject=self.path, remedy=f"usermod -aG {self._group} {user}") from error
             raise
         await self._server.start_serving()
-        self._sweeper = loop.create_task(self._sweep())
+        self._sweeper = loop.create_task(repeat(self._name, self._sweep, SWEEP_SECONDS))
 
     async def _sweep(self) -> None:
         """Disconnect overdue clients, and send changed facts to the others."""
-        while True:
-            await asyncio.sleep(SWEEP_SECONDS)
-            for connection in list(self._connections):
-                if reason := connection.overdue(self._loop.time()):
-                    self.trouble("overdue", f"process {connection.process} {reason}; it is disconnected")
-                    connection.close()
-            try:
-                about = await self._loop.run_in_executor(self._facts_thread, self.facts)
-            except (RaftclusterError, RuntimeError):  # The node does not answer, or there is no new thread.
-                continue
-            if about != self.about:
-                self.about = about
-                for connection in self._connections:
-                    connection.send(0, ITEM, about)
+        for connection in list(self._connections):
+            if reason := connection.overdue(self._loop.time()):
+                self.trouble("overdue", f"process {connection.process} {reason}; it is disconnected")
+                connection.close()
+        try:
+            about = await self._loop.run_in_executor(self._facts_thread, self.facts)
+        except (RaftclusterError, RuntimeError):  # The node does not answer, or there is no new thread.
+            return
+        if about != self.about:
+            self.about = about
+            for connection in self._connections:
+                connection.send(0, ITEM, about)
 
     async def _shut(self) -> None:
         self._sweeper.cancel()

@@ -105,15 +105,17 @@ class CoreService(ABC, Generic[NodeT]):
                 _raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
-                trimmer = malloc.Trimmer()
-                trimmer.start()
-                starting.callback(trimmer.close)
             vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
             self.node = self._open_node()
             starting.callback(self.node.close)
-            self._start_servers(starting)
-            for extension in self.node.extensions:
-                starting.enter_context(extension.serving(self._wait_for_quorum))
+            with self.node.supervision.adopting():
+                if self._is_dedicated:
+                    trimmer = malloc.Trimmer()
+                    trimmer.start()
+                    starting.callback(trimmer.close)
+                self._start_servers(starting)
+                for extension in self.node.extensions:
+                    starting.enter_context(extension.serving(self._wait_for_quorum))
             # An administrator may stop another member once this service has started, so this node must vote by then.
             self.node.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True

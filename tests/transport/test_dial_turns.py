@@ -41,5 +41,5 @@ def test_a_voter_is_dialled_again_and_again_while_observers_wait(monkeypatch: py
     for each in reconnectors:
         each.stop()
         each.join(60)
-        assert each.ended
+        assert not each.is_running
     assert dialled.count("web1") + dialled.count("web2") == 1

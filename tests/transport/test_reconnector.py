@@ -63,7 +63,7 @@ def dials(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dials]:
     yield made
     made.reconnector.stop()
     made.reconnector.join(60)
-    assert made.reconnector.ended
+    assert not made.reconnector.is_running
 
 
 def test_a_lost_link_is_dialled_again_at_once(dials: Dials) -> None:
@@ -193,7 +193,7 @@ def test_failed_dials_are_repeated_until_stop(monkeypatch: pytest.MonkeyPatch) -
     assert len(dials.delivered) == 1
     dials.reconnector.stop()
     dials.reconnector.join(60)
-    assert dials.reconnector.ended
+    assert not dials.reconnector.is_running
 
 
 def test_an_unreachable_peer_is_dialled_more_often_than_one_that_refuses(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from raftcluster.errors import RaftclusterError, Refusal, Unavailable
+from raftcluster.errors import Refusal, Unavailable
 from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import KernelTable, NodeTable, is_node_table, nft_address
@@ -86,7 +86,7 @@ class FirewallReconciler(Background):
         nft: Nft | None = None,
     ) -> None:
         """`look` returns the wanted rules; it may raise `RaftclusterError` if the node does not know them yet."""
-        super().__init__("firewall", close_seconds=CLOSE_SECONDS)
+        super().__init__("firewall", close_seconds=CLOSE_SECONDS, postpone_seconds=INTERVAL_SECONDS)
         self.table = table
         self.port = port
         self._directory = directory
@@ -159,14 +159,9 @@ class FirewallReconciler(Background):
                 "uncertain": [str(each) for each in foreign if not each.is_certain],
             }
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            self._wake.clear()
-            try:
-                self.step()
-            except RaftclusterError as error:
-                log.debug("the wanted rules are not known: %s", error)
-            self._wake.wait(INTERVAL_SECONDS)
+    def _step(self) -> float:
+        self.step()
+        return INTERVAL_SECONDS
 
     def _reconcile(self, table: NodeTable) -> KernelTable | None:
         """Make the kernel's table equal to `table`. Returns the one before."""

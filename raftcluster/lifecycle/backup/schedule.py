@@ -11,7 +11,6 @@ import logging
 import os
 import shlex
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
@@ -25,6 +24,7 @@ from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusa
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid, to_seconds
+from raftcluster.internal.background import BackgroundTask
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 
@@ -91,9 +91,7 @@ class ScheduledBackups:
         self._kinds = kinds
         self._clock = clock
         self._form = f"{origin}-%Y%m%dT%H%M%SZ"
-        self._wake = threading.Event()
-        self._lock = threading.Lock()
-        self._thread = threading.Thread(target=self._run, name="raftcluster-backup", daemon=True)
+        self._task = BackgroundTask("backup", self._step)
         self._is_open = False
         self._failure = ""
         self._incomplete = ""
@@ -174,36 +172,30 @@ class ScheduledBackups:
 
     def close(self) -> None:
         """Give up a backup that is being written, and end the thread."""
-        with self._lock:
-            self._is_open = False
-        self._wake.set()
-        if self._thread.is_alive():
-            self._thread.join()
+        self._is_open = False
+        self._task.close()
 
     def _stored(self) -> _Schedule | None:
         value = self._local.values(KEY).get(KEY)
         return None if value is None else _checked(value)
 
     def _on_changed(self) -> None:
-        with self._lock:
-            if self._is_open and self._thread.ident is None:
-                self._thread.start()
-        self._wake.set()
+        if self._is_open:
+            self._task.start()
+        self._task.wake()
 
-    def _run(self) -> None:
-        while self._is_open:
-            pause = BACKUP_LOOK_SECONDS
-            try:
-                if wanted := self._stored():
-                    pause = min(pause, self._follow(wanted))
-                else:
-                    self._incomplete = ""
-                self._failure = ""
-                self._has_waited = False
-            except (RaftclusterError, OSError) as error:
-                self._on_failure(error)
-            self._wake.wait(pause)
-            self._wake.clear()
+    def _step(self) -> float:
+        pause = BACKUP_LOOK_SECONDS
+        try:
+            if wanted := self._stored():
+                pause = min(pause, self._follow(wanted))
+            else:
+                self._incomplete = ""
+            self._failure = ""
+            self._has_waited = False
+        except (RaftclusterError, OSError) as error:
+            self._on_failure(error)
+        return pause
 
     def _on_failure(self, error: Exception) -> None:
         if isinstance(error, Unavailable) and not self._has_waited:  # A start or an election is no cause for an alarm.

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
 from raftcluster.mail.greylist.api import Greylist
@@ -31,18 +31,17 @@ class FirstSettings(Background):
         if facts.get(TWO_HOSTS):
             self._changes["on_unavailable"] = "local"
             self._reasons.append("a new cluster of two hosts")
-        super().__init__("first-settings", is_needed=bool(self._changes) and facts["founder"] == facts["node_id"])
+        super().__init__(
+            "first-settings",
+            is_needed=bool(self._changes) and facts["founder"] == facts["node_id"],
+            postpone_seconds=limits.RESEND_SECONDS,
+        )
 
-    def _run(self) -> None:
+    def _step(self) -> None:
         reason = ", ".join(self._reasons)
         with suppress(Rejected):  # Another revision came first, or the node has stopped.
-            while not self._closed.is_set():
-                try:
-                    # A founder that restarts needs no quorum to know, and its `close` must not wait for one.
-                    if self._greylist.settings_revision(consistency="local"):
-                        return
-                    if not self._greylist.settings_revision(consistency="linearizable"):
-                        self._greylist.configure(self._changes, reason=reason, author=self._author, expect_revision=0)
-                    return
-                except (Unavailable, OutcomeUnknown):
-                    self._closed.wait(limits.RESEND_SECONDS)
+            # A founder that restarts needs no quorum to know, and its `close` must not wait for one.
+            if self._greylist.settings_revision(consistency="local"):
+                return
+            if not self._greylist.settings_revision(consistency="linearizable"):
+                self._greylist.configure(self._changes, reason=reason, author=self._author, expect_revision=0)

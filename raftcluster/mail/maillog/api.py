@@ -18,6 +18,7 @@ from typing import Any
 
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Forked, Rejected
+from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
@@ -45,6 +46,7 @@ class MailLog:
         """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json."""
         self.folder = folder
         self._local = local
+        self._supervision = Supervision.current()
         self._pid = os.getpid()
         name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
         self._device = Device(name, node_id, cluster, cluster_id, VERSION)
@@ -219,7 +221,7 @@ class MailLog:
 
     def _configure(self) -> None:
         """Apply the current settings. The threads run only if they are needed."""
-        with self._lock:
+        with self._lock, self._supervision.adopting():
             if self._closed:
                 return
             try:

@@ -70,6 +70,7 @@ class Exporter(Background):
         `durable()` returns the number up to which entries may leave the node.
         """
         super().__init__("export")
+        self._retry_seconds = RETRY_SECONDS[0]
         self._folder, self._device, self._settings, self._durable = folder, device, settings, durable
         self._saved: int | None = None
         self._resumed = False
@@ -133,24 +134,29 @@ class Exporter(Background):
 
     # --- the thread
 
-    def _run(self) -> None:
-        pause = RETRY_SECONDS[0]
-        while not self._closed.is_set():
-            self._changed.clear()
-            if self._closed.is_set():
-                return
-            try:
-                self._session()
-                continue
-            except OSError as error:
-                self._on_error(outbound.describe(error))
-            except Exception as error:
-                log.exception("the export has failed")
-                self._on_error(repr(error))
-            if self._failing_since is None:
-                self._failing_since, pause = time.monotonic(), RETRY_SECONDS[0]
-            self._changed.wait(pause)
-            pause = min(2 * pause, RETRY_SECONDS[1])
+    def _step(self) -> float:
+        self._changed.clear()
+        if self._closed.is_set():
+            return 0.0
+        try:
+            self._session()
+        except OSError as error:
+            self._on_error(outbound.describe(error))
+        except Exception as error:
+            self._on_error(repr(error))  # The export's status must not go on saying that it is connected.
+            raise
+        else:
+            return 0.0
+        if self._failing_since is None:
+            self._failing_since = time.monotonic()
+            self._retry_seconds = RETRY_SECONDS[0]
+        else:
+            self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS[1])
+        return self._retry_seconds
+
+    def _pause(self, seconds: float) -> None:
+        """Wait before the next connection. New settings end the wait, and new entries do not."""
+        self._changed.wait(seconds)
 
     def _session(self) -> None:
         """One connection, until the settings change or the exporter closes. Raises `OSError` if it breaks."""
@@ -174,6 +180,7 @@ class Exporter(Background):
                 if (reason := target.ended()) is not None:
                     raise ConnectionResetError(reason)
                 self._confirm(target)
+                self._supervised.note_working()
                 if time.monotonic() >= connected_at + STEADY_SECONDS:
                     self._failing_since = None
                 if time.monotonic() >= self._next_save:

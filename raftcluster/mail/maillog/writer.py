@@ -15,10 +15,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from raftcluster.internal import limits
+from raftcluster.internal.background import Background
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
 from raftcluster.mail.maillog.files import Appender
@@ -48,7 +50,7 @@ def free_bytes(folder: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
-class MailLogWriter:
+class MailLogWriter(Background):
     """Thread: `put` from any, it never waits; the others from any but the tick thread."""
 
     def __init__(
@@ -63,6 +65,7 @@ class MailLogWriter:
 
         `on_durable` is called after each sync that has made entries durable.
         """
+        super().__init__("maillog", first_pause=RETAIN_SECONDS)
         self._appender = Appender(folder, settings)
         self._on_durable, self._free_bytes = on_durable, free_bytes
         self.durable = self._appender.last
@@ -73,17 +76,15 @@ class MailLogWriter:
         """The number of those that the log has reported. Used by the thread only."""
         self._queue: deque[MailLogEntry | Decision] = deque()
         self._lock = threading.Lock()
-        """Guards `dropped` and the thread's start."""
-        self._write_error = self._thread_error = self._sync_error = ""
+        """Guards `dropped`."""
+        self._write_error = ""
+        self._sync_error = ""
         self._logged_at = 0.0
         self._settings = settings
         self._woken = False
-        self._wake = threading.Event()
         self._synced = threading.Condition()
-        self._ending = threading.Event()
         self._next_sync = self._next_check = self._next_retain = 0.0
         self._has_space = True
-        self._thread: threading.Thread | None = None
 
     @property
     def last(self) -> int:
@@ -98,14 +99,13 @@ class MailLogWriter:
     @property
     def trouble(self) -> str:
         """The reason why nothing is written now, or a warning about earlier losses; else empty."""
-        trouble = self._thread_error or self._write_error
-        if trouble or not self.unsure:
-            return trouble
+        if self._write_error or not self.unsure:
+            return self._write_error
         return f"{self.unsure} entries may be lost: the disk has failed, {self._sync_error}"
 
     def put(self, *entries: MailLogEntry | Decision) -> None:
         """Queue entries."""
-        room = 0 if self._thread_error or self._ending.is_set() else max(0, MAILLOG_QUEUE - len(self._queue))
+        room = 0 if self._closed.is_set() else max(0, MAILLOG_QUEUE - len(self._queue))
         if room < len(entries):
             self._drop(len(entries) - room)
         if not room:
@@ -128,31 +128,14 @@ class MailLogWriter:
             self._wake_thread()
             return self._synced.wait_for(self._is_idle, seconds)
 
-    def close(self) -> None:
-        """Write the queued entries and end the thread. Idempotent."""
-        with self._lock:
-            self._ending.set()
-            thread = self._thread
-        if thread is not None:
-            self._wake.set()
-            thread.join()
-
     def _wake_thread(self) -> None:
         if self._thread is None:
-            self._start()
+            try:
+                self.start()
+            except RuntimeError as error:  # The system has no more threads; the next `put` tries again.
+                self._woken = False
+                self._on_error(str(error))
         self._wake.set()
-
-    def _start(self) -> None:
-        with self._lock:
-            if self._thread is None and not self._ending.is_set():
-                thread = threading.Thread(target=self._run, name="raftcluster-maillog", daemon=True)
-                try:
-                    thread.start()
-                except RuntimeError as error:  # no more threads now; the next `put` tries again
-                    self._woken = False
-                    self._on_error(str(error))
-                else:
-                    self._thread = thread
 
     def _is_idle(self) -> bool:
         return not self._queue and self._reported == self.dropped and self.durable == self._appender.last
@@ -163,31 +146,22 @@ class MailLogWriter:
 
     # --- the thread
 
-    def _run(self) -> None:
-        try:
-            self._work()
-        except Exception as error:
-            log.exception("the mail log's thread has stopped")
-            self._thread_error = f"the mail log's thread has stopped: {error!r}"
-            self._drop(len(self._queue))
-            self._queue.clear()
+    def _step(self) -> float:
+        self._closed.wait(GATHER_SECONDS)
+        self._woken = False  # This comes before the queue is read, so that a later `put` wakes the thread again.
+        self._check()
+        self._drain()
+        if time.monotonic() >= self._next_sync:
+            self._sync()
+        has_unsynced = self.durable != self._appender.last or self._reported != self.dropped
+        return self._next_sync - time.monotonic() if has_unsynced else RETAIN_SECONDS
 
-    def _work(self) -> None:
-        while True:
-            has_unsynced = self.durable != self._appender.last or self._reported != self.dropped
-            self._wake.wait(max(0.0, self._next_sync - time.monotonic()) if has_unsynced else RETAIN_SECONDS)
-            self._wake.clear()
-            ending = self._ending.is_set()
-            if not ending:
-                self._ending.wait(GATHER_SECONDS)
-            self._woken = False  # before the queue is read, so that a later `put` wakes the thread again
+    def _finish(self) -> None:
+        """Write the entries that are still queued."""
+        with closing(self._appender):
             self._check()
             self._drain()
-            if ending or time.monotonic() >= self._next_sync:
-                self._sync()
-            if ending and not self._queue:
-                self._appender.close()
-                return
+            self._sync()
 
     def _check(self) -> None:
         """Every second, apply changed settings and check the disk space; every hour, delete old files."""
@@ -212,9 +186,15 @@ class MailLogWriter:
         """
         queue = self._queue
         while count := min(len(queue), MAILLOG_GROUP):
-            self._write([queue[at] for at in range(count)])
-            for _ in range(count):
-                queue.popleft()
+            try:
+                self._write([queue[at] for at in range(count)])
+            except Exception as error:  # An entry that cannot be written must not hold up all later ones.
+                self._write_error = f"writing has failed with {type(error).__name__}"
+                self._drop(count)
+                raise
+            finally:
+                for _ in range(count):
+                    queue.popleft()
 
     def _write(self, entries: list[MailLogEntry | Decision]) -> None:
         if not self._has_space:

@@ -34,6 +34,7 @@ from typing import Final
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
@@ -132,7 +133,7 @@ class PolicyServer:
 
     def start(self) -> None:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
-        thread = threading.Thread(target=self._serve, name="raftcluster-policy", daemon=True)
+        thread = SupervisedPart("raftcluster-policy").new_thread(self._serve)
         with contextlib.ExitStack() as opened:
             try:
                 listeners = [opened.enter_context(each) for each in open_listeners(*self._address, self._limit)]

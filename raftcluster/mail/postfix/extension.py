@@ -66,7 +66,10 @@ class Watcher(Background):
     """Checks Postfix on a thread of its own, whenever the configuration has changed."""
 
     def __init__(self, use: Callable[[], PostfixUse | None]) -> None:
-        super().__init__("postfix")
+        super().__init__("postfix", first_pause=LOOK_SECONDS)
+        self._checked: object = None
+        """The node's use of Postfix and the stamps of the files, as they were at the last check."""
+        self._next_check = 0.0
         self._use = use
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
@@ -76,25 +79,20 @@ class Watcher(Background):
         self._failures = 0
         """This many checks have failed in a row."""
 
-    def _run(self) -> None:
-        checked: object = None
-        due = 0.0
-        while not self._closed.wait(LOOK_SECONDS):
+    def _step(self) -> float:
+        use = self._use()
+        state = (use, self._stamps())
+        is_due = state != self._checked or time.monotonic() >= self._next_check or 0 < self._failures < FAILURES
+        if use is not None and is_due:
             try:
-                use = self._use()
-                state = (use, self._stamps())
-                is_due = state != checked or time.monotonic() >= due or 0 < self._failures < FAILURES
-                if use is not None and is_due:
-                    checked = state
-                    due = time.monotonic() + CHECK_SECONDS
-                    self.trouble = self._check(use)
-                    self.failure = ""
-                    self._failures = 0
+                self.trouble = self._check(use)
+                self.failure = ""
+                self._failures = 0
             except Refusal as error:
                 self._note_failure(error.message)
-            except Exception as error:
-                log.exception("the check of Postfix has failed")
-                self._note_failure(f"the check of Postfix has failed with {type(error).__name__}; see the node's log")
+            self._checked = state
+            self._next_check = time.monotonic() + CHECK_SECONDS
+        return LOOK_SECONDS
 
     def _note_failure(self, cause: str) -> None:
         """Count a check that could not run. That says nothing about mail, so the last result stands."""

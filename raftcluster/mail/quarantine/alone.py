@@ -99,7 +99,7 @@ class AloneReleases(Background):
     def start(self) -> None:
         """Start the thread if there are notes, unless it runs."""
         with self._lock:
-            if self._notes and self._thread.ident is None:
+            if self._notes:
                 super().start()
 
     def unreported(self) -> list[ReleaseNote]:
@@ -198,24 +198,22 @@ class AloneReleases(Background):
 
     # ---- The thread
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            self._wake.clear()
-            with self._lock:
-                notes = [note for note in self._notes.values() if (note.message, note.number) not in self._alone]
-            pause = TIDY_SECONDS
-            for note in sorted(notes, key=lambda note: (note.is_reported, note.time)):
-                try:
-                    self._settle(note)
-                except (Claimed, AlreadyDelivered):  # Another node is releasing it, or reporting a note of its own.
-                    pause = RETRY_SECONDS
-                except Rejected as error:
-                    log.warning("the release of message %s is not recorded yet: %s", note.message.hex(), error)
-                    pause = min(pause, REJECTED_SECONDS)
-                except RaftclusterError:  # There is no quorum yet, or the node is stopping.
-                    pause = RETRY_SECONDS
-                    break
-            self._wake.wait(pause)
+    def _step(self) -> float:
+        with self._lock:
+            notes = [note for note in self._notes.values() if (note.message, note.number) not in self._alone]
+        pause = TIDY_SECONDS
+        for note in sorted(notes, key=lambda note: (note.is_reported, note.time)):
+            try:
+                self._settle(note)
+            except (Claimed, AlreadyDelivered):  # Another node is releasing it, or reporting a note of its own.
+                pause = RETRY_SECONDS
+            except Rejected as error:
+                log.warning("the release of message %s is not recorded yet: %s", note.message.hex(), error)
+                pause = min(pause, REJECTED_SECONDS)
+            except RaftclusterError:  # There is no quorum yet, or the node is stopping.
+                pause = RETRY_SECONDS
+                break
+        return pause
 
     def _settle(self, note: ReleaseNote) -> None:
         """Report a note unless that is done, and delete it if its message has gone."""

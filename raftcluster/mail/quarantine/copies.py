@@ -89,7 +89,7 @@ class Copies(Background):
     """
 
     def __init__(self, host: Host, links: MemberLinks, store: MessageStore, members: ReadMembers) -> None:
-        super().__init__("copies")
+        super().__init__("copies", first_pause=_GATHER_SECONDS)
         self._host = host
         self._links = links
         self._store = store
@@ -259,16 +259,17 @@ class Copies(Background):
         self._records.note_change()
         self.wake()
 
-    def _run(self) -> None:
-        while not self._closed.wait(_GATHER_SECONDS):
-            self._wake.clear()
-            try:
-                self._round()
-            except RaftclusterError as error:
-                log.debug("the copies of held messages have to wait: %s", error)
-                self._closed.wait(QUARANTINE_RETRY_SECONDS)
-            if not self._closed.is_set():
-                self._wake.wait(QUARANTINE_RETRY_SECONDS)
+    def _step(self) -> float:
+        try:
+            self._round()
+        except RaftclusterError as error:
+            log.debug("the copies of held messages have to wait: %s", error)
+            self._closed.wait(QUARANTINE_RETRY_SECONDS)  # New records do not shorten this pause.
+        return QUARANTINE_RETRY_SECONDS
+
+    def _pause(self, seconds: float) -> None:
+        super()._pause(seconds)
+        self._closed.wait(_GATHER_SECONDS)
 
     def _round(self) -> None:
         while self._store.read_more():

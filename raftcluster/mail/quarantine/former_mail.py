@@ -80,12 +80,11 @@ class FormerMail(Background):
         text = self._failure or (found if self._has_files else "")
         return {"quarantine-former": text} if text else {}
 
-    def _run(self) -> None:
-        while not self._closed.is_set():
-            if time.monotonic() >= self._next_comparison:
-                self._try_to_set_aside()
-            self._has_files = _has_files(self._folder)
-            self._closed.wait(LOOK_SECONDS)
+    def _step(self) -> float:
+        if time.monotonic() >= self._next_comparison:
+            self._try_to_set_aside()
+        self._has_files = _has_files(self._folder)
+        return LOOK_SECONDS
 
     def _try_to_set_aside(self) -> None:
         try:

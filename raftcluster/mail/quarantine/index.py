@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import Unavailable
 from raftcluster.internal.background import Background
 from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.host import Host
@@ -86,7 +86,9 @@ class SearchIndex(Background):
 
     def __init__(self, host: Host, folder: Path, open_message: OpenMessage) -> None:
         """Prepare the index. `open_message` opens this host's own file of a message, and asks no other host."""
-        super().__init__("index")
+        super().__init__("index", postpone_seconds=INDEX_ROUND_SECONDS)
+        self._faults = 0
+        """This many rounds in a row have ended without a usable file."""
         self.open_message = open_message
         self.is_complete = False
         """Whether the index was complete when it last followed the cluster."""
@@ -152,15 +154,10 @@ class SearchIndex(Background):
             with self._dropping_on_fault(file):
                 self._round(file)
 
-    def _run(self) -> None:
-        faults = 0
-        while not self._closed.is_set():
-            try:
-                self.keep_up()
-            except RaftclusterError as error:
-                log.debug("the search index has to wait: %s", error)
-            faults = faults + 1 if self._file is None else 0
-            self._closed.wait(INDEX_RETRY_SECONDS if faults > 1 or self._lacks_room else INDEX_ROUND_SECONDS)
+    def _step(self) -> float:
+        self.keep_up()
+        self._faults = self._faults + 1 if self._file is None else 0
+        return INDEX_RETRY_SECONDS if self._faults > 1 or self._lacks_room else INDEX_ROUND_SECONDS
 
     def _round(self, file: IndexFile) -> None:
         if not self._is_surveyed or time.monotonic() >= self._next_survey:

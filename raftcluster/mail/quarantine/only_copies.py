@@ -43,7 +43,9 @@ class OnlyCopies(Background):
     """Finds the messages of which no other member is known to have a copy. Thread: its own; any may call `count`."""
 
     def __init__(self, node_id: str, members: ReadMembers, store: MessageStore, copies: Copies) -> None:
-        super().__init__("only-copies")
+        super().__init__(
+            "only-copies", first_pause=QUARANTINE_SEARCH_SECONDS, postpone_seconds=QUARANTINE_SEARCH_SECONDS
+        )
         self._node_id = node_id
         self._members = members
         self._store = store
@@ -91,19 +93,15 @@ class OnlyCopies(Background):
         for group in (self._unasked, self._alone, *self._held_by.copy().values()):
             group.remove(ids)
 
-    def _run(self) -> None:
-        while True:
-            self._wake.wait(_HAND_OVER_PAUSE_SECONDS if self._is_stopping else QUARANTINE_SEARCH_SECONDS)
-            self._wake.clear()
-            if self._closed.is_set():
-                return
-            is_last_search = self._is_stopping and not self._copies.has_unreported_captures()
-            try:
-                self._search()
-                if is_last_search and not (self._copies.sources() and (self._waiting or self._alone)):
-                    self._handed_over.set()
-            except RaftclusterError as error:
-                log.debug("the search for messages without a copy has to wait: %s", error)
+    def _step(self) -> float:
+        is_last_search = self._is_stopping and not self._copies.has_unreported_captures()
+        self._search()
+        if is_last_search and not (self._copies.sources() and (self._waiting or self._alone)):
+            self._handed_over.set()
+        return QUARANTINE_SEARCH_SECONDS
+
+    def _pause(self, seconds: float) -> None:
+        super()._pause(_HAND_OVER_PAUSE_SECONDS if self._is_stopping else seconds)
 
     def _search(self) -> None:
         """Ask the members for the held messages that are here and, as far as is known, on no other member."""

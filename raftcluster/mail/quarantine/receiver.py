@@ -28,8 +28,8 @@ from aiosmtpd.lmtp import LMTP
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.background import Background
 from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import DataDecoder, IncomingMessage, Intake
@@ -45,7 +45,7 @@ _LINE_BYTES: Final = 4 * core_limits.KIB
 """Of a command: it holds the longest address with all parameters."""
 
 
-class LmtpReceiver(Background):
+class LmtpReceiver:
     """The LMTP server, which listens from its creation on, and answers from `start` on.
 
     Its creation raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen at the address.
@@ -53,7 +53,7 @@ class LmtpReceiver(Background):
 
     def __init__(self, address: Address, hold: Hold, folder: Path) -> None:
         """Large messages wait on the disk of `folder` until it is their turn to be held."""
-        super().__init__("lmtp")
+        self._thread = SupervisedPart("raftcluster-lmtp").new_thread(self._run)
         self._closing = threading.Lock()
         self._folder = folder
         found = sockets.addresses(address[0])
@@ -64,12 +64,17 @@ class LmtpReceiver(Background):
         self.address = sockets.bound(self._listener)
         self._loop, self._stop = asyncio.new_event_loop(), asyncio.Event()
 
+    def start(self) -> None:
+        """Begin to accept messages."""
+        self._thread.start()
+
     def close(self) -> None:
         """Close all connections, and wait for the captures that have begun. Idempotent. Thread: any."""
         with self._closing:
             if not self._loop.is_closed():
                 self._loop.call_soon_threadsafe(self._stop.set)
-                super().close()
+                if self._thread.is_alive():
+                    self._thread.join()
                 self._loop.close()
                 self._listener.close()
 

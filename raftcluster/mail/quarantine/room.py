@@ -6,14 +6,12 @@ messages that are to give way.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from raftcluster.errors import RaftclusterError
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import STATE
@@ -32,8 +30,6 @@ EVICTION_SECONDS: Final = 1.0
 """At this interval a host looks at how full its store is."""
 RETENTION_REST_SECONDS: Final = 0.02
 """A host rests this long between two steps of a changed retention, so that checks of mail go first."""
-
-log = logging.getLogger("raftcluster.quarantine")
 
 
 def cluster_remedy(settings: QuarantineSettings) -> str:
@@ -66,7 +62,7 @@ class StoreRoom(Background):
     """
 
     def __init__(self, host: Host, store: MessageStore) -> None:
-        super().__init__("room")
+        super().__init__("room", first_pause=EVICTION_SECONDS, postpone_seconds=EVICTION_SECONDS)
         self._host = host
         self._store = store
         self._evicting = threading.Lock()
@@ -158,10 +154,7 @@ class StoreRoom(Background):
             if self._closed.wait(RETENTION_REST_SECONDS):
                 return
 
-    def _run(self) -> None:
-        while not self._closed.wait(EVICTION_SECONDS):
-            try:
-                self.make_room(0, EVICTION_SECONDS)
-                self.apply_retention()
-            except RaftclusterError as error:
-                log.debug("making room for held messages has to wait: %s", error)
+    def _step(self) -> float:
+        self.make_room(0, EVICTION_SECONDS)
+        self.apply_retention()
+        return EVICTION_SECONDS

@@ -38,7 +38,8 @@ class DiskWatch(Background):
     """
 
     def __init__(self, file: Path) -> None:
-        super().__init__("alarms-disk", close_seconds=limits.DISK_HANG_SECONDS)
+        super().__init__("alarms-disk", close_seconds=limits.DISK_HANG_SECONDS, first_pause=DISK_PROBE_SECONDS)
+        self._probes = 0
         self._file = file
         self._began: float | None = None
         """This is the monotonic time at which the current call to the disk began, or None between probes."""
@@ -52,23 +53,23 @@ class DiskWatch(Background):
         began = self._began
         return 0.0 if began is None else time.monotonic() - began
 
-    def _run(self) -> None:
-        probes = 0
-        while not self._closed.wait(DISK_PROBE_SECONDS):
-            probes += 1
-            change = os.utime if probes % PROBES_PER_WRITE == 0 else self._wait_while_frozen
+    def _step(self) -> float:
+        self._probes += 1
+        change = os.utime if self._probes % PROBES_PER_WRITE == 0 else self._wait_while_frozen
+        try:
+            self._began = time.monotonic()
+            descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                self._began = time.monotonic()
-                descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
-                try:
-                    for call in (self._read_space, change, os.fsync):
-                        self._began = time.monotonic()
-                        call(descriptor)
-                finally:
-                    os.close(descriptor)
-            except OSError as error:  # The stores report a disk that fails.
-                log.debug("the disk was not probed: %s", error)
+                for call in (self._read_space, change, os.fsync):
+                    self._began = time.monotonic()
+                    call(descriptor)
+            finally:
+                os.close(descriptor)
+        except OSError as error:  # The stores report a disk that fails.
+            log.debug("the disk was not probed: %s", error)
+        finally:
             self._began = None
+        return DISK_PROBE_SECONDS
 
     def _wait_while_frozen(self, descriptor: int) -> None:
         """Ask for a change that cannot succeed. Linux waits for a frozen file system before it refuses that."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import logging
 import math
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -23,7 +22,7 @@ from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.background import Background, BackgroundTask
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.conditions import NodeSample
@@ -73,7 +72,7 @@ class AlarmMonitor(Background):
         `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block. `command`
         is the operator's shell command, if there is one.
         """
-        super().__init__("alarms")
+        super().__init__("alarms", first_pause=STEP_SECONDS, postpone_seconds=STEP_SECONDS)
         self._host = host
         self._rollback_detector = rollback_detector
         self._sampler = sampler
@@ -96,7 +95,7 @@ class AlarmMonitor(Background):
         self._stepped_at = time.monotonic()
         """The last step that ran to its end began at this time."""
         self._looked_up = time.monotonic()
-        self._jobs: dict[str, threading.Thread] = {}
+        self._jobs: dict[str, BackgroundTask] = {}
         """Holds the last thread of each kind of work that may wait."""
         rollback_detector.handlers["alarms"] = self._on_message
 
@@ -110,6 +109,7 @@ class AlarmMonitor(Background):
         super().close()
         for job in self._jobs.values():
             job.join(CLOSE_SECONDS)
+            job.close()
         ledger = self._tracker.ledger.to_value()
         if ledger != self._saved:
             self._save(ledger)
@@ -128,9 +128,11 @@ class AlarmMonitor(Background):
         if "no-leader" in alarms or "catching-up" in alarms:
             # A majority is heard, so the advice for its loss would mislead.
             alarms.pop("alone", None)
+        # The failing part may be this monitor, so the alarm about it does not wait for the tracker.
+        shown = {**self._tracker.shown, **{each.alarm.key: each.alarm for each in conditions.of_background(sample)}}
         found: AlarmStatus = {
             "alarms": alarms,
-            "cluster_alarms": [each.to_value() for each in sorted(self._tracker.shown.values())],
+            "cluster_alarms": [each.to_value() for each in sorted(shown.values())],
             "alarms_age": round(time.monotonic() - self._stepped_at, 3),
             "state_age": None if math.isinf(sample.state_age) else round(sample.state_age, 3),
             "disk_free_bytes": None if sample.disk is None else sample.disk.free_bytes,
@@ -143,16 +145,12 @@ class AlarmMonitor(Background):
         """Keep a peer's message for the next step. This runs on the tick thread."""
         self._received[peer] = (time.monotonic(), message)
 
-    def _run(self) -> None:
-        while not self._closed.wait(STEP_SECONDS):
-            try:
-                self._step(self._sampler.sample(limits.ALARM_SAMPLE_SECONDS))
-            except RaftclusterError as error:  # The tick thread is late, or has failed: the peers then raise the alarm.
-                log.debug("alarms postponed: %s", error)
-            except Exception:  # No other part would report that this thread has ended.
-                log.exception("alarms could not be checked")
+    def _step(self) -> float:
+        # If the tick thread is late or has failed, the step is postponed, and the peers raise the alarm.
+        self._track(self._sampler.sample(limits.ALARM_SAMPLE_SECONDS))
+        return STEP_SECONDS
 
-    def _step(self, sample: NodeSample) -> None:
+    def _track(self, sample: NodeSample) -> None:
         """Give the tracker what has arrived and the new sample, and pass on what has changed."""
         tracker = self._tracker
         now = time.monotonic()
@@ -215,8 +213,8 @@ class AlarmMonitor(Background):
 
     def _begin(self, name: str, work: Callable[[], None]) -> None:
         """Run `work` on a new thread, unless the last one of this name still runs."""
-        if name not in self._jobs or not self._jobs[name].is_alive():
-            job = threading.Thread(target=work, name=f"raftcluster-alarms-{name}", daemon=True)
+        if name not in self._jobs or not self._jobs[name].is_running:
+            job = BackgroundTask(f"alarms-{name}", work, close_seconds=0.0)
             with suppress(RuntimeError):  # The process may start no more threads; a later step tries again.
                 job.start()
                 self._jobs[name] = job

@@ -13,7 +13,7 @@ from tornado.web import Application
 
 from raftcluster.errors import AddressInUse
 from raftcluster.internal import forks, limits
-from raftcluster.internal.aio import LoopThread
+from raftcluster.internal.aio import LoopThread, repeat
 from raftcluster.internal.limits import KIB
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import tokens
@@ -69,14 +69,14 @@ class WebServer:
     async def _open(self, listener: sockets.Socket) -> None:
         handler = (".*", RouteHandler, {"node": self._node, "routes": self._routes})
         self._server = serve(Application([handler], log_function=lambda _: None), listener, self._certificate.context)
-        self._follower = asyncio.create_task(self._follow_certificate())
+        self._follower = asyncio.create_task(
+            repeat("raftcluster-web", self._follow_certificate, WEB_CERTIFICATE_SECONDS)
+        )
 
     async def _follow_certificate(self) -> None:
-        while True:
-            await asyncio.sleep(WEB_CERTIFICATE_SECONDS)
-            await asyncio.to_thread(self._certificate.refresh)  # The disk may hang.
-            self._server.ssl_options = self._certificate.context
-            self._served_fingerprint = self._certificate.fingerprint
+        await asyncio.to_thread(self._certificate.refresh)  # The disk may hang.
+        self._server.ssl_options = self._certificate.context
+        self._served_fingerprint = self._certificate.fingerprint
 
 
 def open_listener(address: tuple[str, int]) -> sockets.Socket:

@@ -365,7 +365,7 @@ def test_only_durable_entries_are_exported_while_the_log_is_disabled(
     try:
         off.start()
         assert reached.wait(60)
-        eventually(lambda: world.log._writer is None or world.log._writer._ending.is_set())
+        eventually(lambda: world.log._writer is None or world.log._writer._closed.is_set())
         assert world.log.durable() == 0
     finally:
         power.set()
@@ -394,14 +394,17 @@ def test_the_queue_may_grow_while_it_is_written(disk: Disk) -> None:
     assert disk.writer.flush() and disk.writer.last == 500 and disk.writer.trouble == ""
 
 
-def test_a_failed_thread_is_reported_and_its_queue_dropped(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_defect_costs_only_the_entries_that_met_it(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk.writer, "_write", lambda entries: 1 // 0)
     disk.put(1)
     eventually(lambda: not disk.writer._queue)
     assert "ZeroDivisionError" in disk.writer.trouble
+    monkeypatch.delattr(disk.writer, "_write")
     disk.put(2)
-    assert disk.writer.dropped == 2 and not disk.writer._queue
-    assert not disk.writer.flush(0.1)
+    assert disk.writer.flush()
+    assert disk.writer.dropped == 1
+    assert disk.entries()[-1].subject == "2"
+    assert disk.writer.trouble == ""
 
 
 def test_entries_wait_until_a_thread_can_start(disk: Disk) -> None:

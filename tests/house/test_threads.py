@@ -1,0 +1,52 @@
+"""No thread is made without supervision, unless this file says how its failure is noticed."""
+
+from __future__ import annotations
+
+import ast
+
+from tests.support import checkout
+
+PACKAGES = ("raftcluster", "cli", "storage", "transport")
+MAKERS = ("Thread", "Timer", "start_new_thread")
+STOPS_NODE = "Its failure stops the node."
+ONE_REQUEST = "It serves one request, and the next request gets a new thread."
+BY_HAND = [
+    ("cli/log_writer.py", "It writes the log itself, and belongs to no node."),
+    ("raftcluster/consensus/runtime.py", STOPS_NODE),
+    ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
+    ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
+    ("raftcluster/internal/reading.py", ONE_REQUEST),
+    ("raftcluster/internal/supervision.py", "This makes the supervised threads."),
+    ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
+    ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
+    ("raftcluster/lifecycle/forming/empty_host.py", ONE_REQUEST),
+    ("raftcluster/mail/greylist/local_decisions.py", "The checks that it leaves unanswered count as degraded."),
+    ("raftcluster/mail/maillog/disk_reading.py", ONE_REQUEST),
+    ("raftcluster/mail/maillog/merge.py", ONE_REQUEST),
+    ("raftcluster/membership/joining/address_trial.py", ONE_REQUEST),
+    ("raftcluster/node/hook.py", ONE_REQUEST),
+    ("raftcluster/node/overview.py", ONE_REQUEST),
+    ("raftcluster/server/call_server.py", ONE_REQUEST),
+    ("raftcluster/verification/verifier.py", ONE_REQUEST),
+    ("storage/log.py", STOPS_NODE),
+    ("storage/log.py", "The log's own thread makes a segment that this one has not prepared."),
+    ("storage/tables.py", STOPS_NODE),
+    ("transport/listener.py", ONE_REQUEST),
+]
+"""This has a row for each place that makes a thread by hand, with the reason why it may."""
+
+
+def makes_thread(node: ast.AST) -> bool:
+    """Return True for a call that makes a thread, and for a subclass of a thread."""
+    used = [node.func] if isinstance(node, ast.Call) else node.bases if isinstance(node, ast.ClassDef) else []
+    return any(ast.unparse(each).split(".")[-1] in MAKERS for each in used)
+
+
+def test_every_thread_is_supervised_or_has_a_reason() -> None:
+    found = []
+    for path in checkout.files():
+        if path.suffix == ".py" and path.parts[0] in PACKAGES:
+            source = (checkout.ROOT / path).read_text()
+            if any(name in source for name in MAKERS):
+                found += [str(path) for node in ast.walk(ast.parse(source)) if makes_thread(node)]
+    assert sorted(found) == sorted(path for path, _ in BY_HAND), "use Background, or SupervisedPart.new_thread"
