@@ -325,7 +325,7 @@ def _install(
         found: list[dict[str, Any]] = []
         if not check:
             enrol(rollout, works, {each.name: each.candidate for each in hosts}, member, new_cluster)
-            found = wait_for_voters(member, works) if enter else []
+            found = wait_for_voters(rollout, member, works) if enter else []
             if sum(each["role"] in ("leader", "voter") for each in found) == 2:
                 explain_two_hosts(rollout, member, works)
         return Pushed(rollout.artefact, tuple(works), left_out=left_out, members=tuple(found))

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from threading import Event
 from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import PushFailed, RaftclusterError, Refusal
 from raftcluster.hosts.discovery.candidate import Candidate
+from raftcluster.hosts.installation.catch_up_deadline import CatchUpDeadline
 from raftcluster.hosts.installation.rollout import Enrolment, InstallStep, Rollout, Work
 from raftcluster.hosts.remote.shell import run
 from raftcluster.transport import sockets
@@ -72,8 +73,8 @@ def enrol(
     rollout.finish([each for each in alive if each.left], lambda work: entries[work.name])
 
 
-def wait_for_voters(member: MemberCommand | None, works: Sequence[Work]) -> list[dict[str, Any]]:
-    """Wait until the hosts are linked, and each votes or observes, but no longer than `VOTERS_SECONDS`.
+def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> list[dict[str, Any]]:
+    """Wait until the hosts are linked, and each votes or observes, or until `VOTERS_SECONDS` pass without progress.
 
     The members must also have certificates of one generation, except for observers on other hosts.
 
@@ -83,12 +84,20 @@ def wait_for_voters(member: MemberCommand | None, works: Sequence[Work]) -> list
     if member is None:
         return []
     names = {each.name for each in works if each.error is None}
-    end = time.monotonic() + VOTERS_SECONDS
+    deadline = CatchUpDeadline(VOTERS_SECONDS, rollout.say)
     while True:
-        rows = list(member("status")["members"])
+        status = member("status")
+        rows = list(status["members"])
         voters = {each["name"] for each in rows if each["linked"] and each["role"] != "learner"}
         generations = {each["generation"] for each in rows if each["role"] != "observer" or each["name"] in names}
-        if (names <= voters and len(generations) == 1) or time.monotonic() > end:
+        if names <= voters and len(generations) == 1:
+            return rows
+        statuses = [status]
+        for work in works:
+            if work.name in names - voters:
+                with suppress(RaftclusterError):  # Only a host itself knows how far it has installed its copy.
+                    statuses.append(work.target.command("status"))
+        if deadline.has_passed(statuses):
             return rows
         Event().wait(PAUSE_SECONDS)
 

@@ -8,19 +8,17 @@ they are. Neighbouring releases work together, so a cluster may keep running wit
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from threading import Event
 from typing import Any, Final
 
 from raftcluster.errors import PushFailed, RaftclusterError
+from raftcluster.hosts.installation.catch_up_deadline import TRAILS, CatchUpDeadline
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
 
 READY_SECONDS: Final = 90.0
-"""For a node to link with all others and to catch up."""
+"""A node may take this long to link with all others, and may make no progress for this long while it catches up."""
 PAUSE_SECONDS: Final = 0.5
-TRAILS: Final = 1_000
-"""Log entries by which a member may trail, because clients go on writing."""
 
 Statuses = Mapping[str, Mapping[str, Any]]
 """The status of each node, by host."""
@@ -36,12 +34,12 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
     while left:
         work = left[-1]
         try:
-            statuses = _wait_until_ready(works)
+            statuses = _wait_until_ready(rollout, works)
             observers = [each for each in left if statuses[each.name]["role"] == "observer"]
             followers = [each for each in left if statuses[each.name]["role"] != "leader"]
             work = (observers or followers or left)[0]
             _upgrade(rollout, work, statuses[work.name])
-            _wait_until_ready(works)
+            _wait_until_ready(rollout, works)
         except RaftclusterError as error:
             work.error = error
             rollout.say(work.name, f"failed: {error}")
@@ -50,9 +48,9 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
         left.remove(work)
 
 
-def _wait_until_ready(works: Sequence[Work]) -> Statuses:
-    """Raises `PushFailed`, with the reason of `unready`, after `READY_SECONDS`."""
-    end = time.monotonic() + READY_SECONDS
+def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
+    """Raises `PushFailed`, with the reason of `unready`, after `READY_SECONDS` without progress."""
+    deadline = CatchUpDeadline(READY_SECONDS, rollout.say)
     while True:
         statuses: dict[str, dict[str, Any]] = {}
         try:
@@ -64,9 +62,9 @@ def _wait_until_ready(works: Sequence[Work]) -> Statuses:
             reason = str(error)
         if not reason:
             return statuses
-        if time.monotonic() > end:
+        if deadline.has_passed(statuses.values()):
             raise PushFailed(
-                f"not well after {READY_SECONDS:.0f} s: {reason}",
+                f"not well after {READY_SECONDS:.0f} s without progress: {reason}",
                 subject="cluster",
                 remedy="see raftcluster status there",
             )
@@ -92,6 +90,9 @@ def unready(statuses: Statuses) -> str:
                 return f"{row['name']} does not vote yet"
             if row["trails_by"] is not None and row["trails_by"] > TRAILS:
                 return f"{row['name']} trails by {row['trails_by']} entries"
+    for name, status in statuses.items():
+        if any(copy["step"] != "sending" for copy in status.get("copies", ())):
+            return f"{name} still gets a copy of the tables"
     troubled = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]
     return f"{', '.join(troubled)}: see its status" if troubled else ""
 

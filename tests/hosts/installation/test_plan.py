@@ -250,6 +250,7 @@ def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
     assert "not linked with mx1" in unready({"mx1": status("mx1", "leader", linked=False), "mx2": two})
     assert "trails by 2000" in unready({"mx1": status("mx1", "leader", trails_by=2000), "mx2": two})
     assert unready({"mx1": one, "mx2": {**two, "storage": "full"}}) == "mx2: see its status"
+    assert unready({"mx2": {**two, "copies": [{"step": "installing"}]}}) == "mx2 still gets a copy of the tables"
 
 
 def test_an_upgrade_waits_only_for_the_observers_that_it_upgrades() -> None:
