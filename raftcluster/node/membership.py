@@ -50,6 +50,7 @@ class NodeMembership:
         sign: Signer | None,
         destroy_notes: Callable[[], Sequence[str]],
         prepare_report: Callable[[], bool],
+        catching_up: Callable[[], Sequence[str]],
         on_refused: Callable[[str, str, str], None],
         on_destroyed: Callable[[], None],
     ) -> None:
@@ -57,7 +58,7 @@ class NodeMembership:
 
         `facts` is the content of node.json, and `features` are those that the program supports. `sign` replaces the
         child process that issues certificates. `destroy_notes` returns what the extensions add to the plan of a
-        destruction. `prepare_report` is passed on to the `Reconciler`.
+        destruction. `prepare_report` is passed on to the `Reconciler`, and `catching_up` to the `Admission`.
 
         `on_refused` is told of each host that may not join. `on_destroyed` must close the node and remove its data,
         from another thread.
@@ -87,6 +88,7 @@ class NodeMembership:
             answer=self.destruction.answer,
             members=lambda: self.members,
             linked=lambda: voters.quorum().up,
+            catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
         )
         self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello)

@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.extensions import Extensions
 from raftcluster.status import ClusterOverview, NodeStatus, OverviewRow, Presence
 from raftcluster.transport.handshake import STATUS
@@ -70,6 +71,12 @@ class Overview:
         self._extensions.complete_overview(overview, answers)
         return overview
 
+    def catching_up(self) -> list[str]:
+        """Return the ids of the linked members that are still getting the cluster's data. This waits as `read` does."""
+        if not self._is_started:
+            return []
+        return [row["id"] for row in self.read()["members"] if row["linked"] and _is_catching_up(row)]
+
     def serve(self, stream: Stream) -> None:
         """Answer a member's question. This runs on the thread of the stream."""
         stream.receive()  # Before it asks, the member accepts only frames as small as a hello.
@@ -104,3 +111,12 @@ class Overview:
                 answer = stream.receive()
         finally:
             question.set_result(answer)
+
+
+def _is_catching_up(row: OverviewRow) -> bool:
+    status = row["status"]
+    if status is None or "state_age" not in status:  # A copy of the tables fills its line, or it runs an older release.
+        return row["role"] == "learner"
+    age = status["state_age"]
+    can_advance = status["leader"] is not None and status["storage"] == "ok"
+    return can_advance and (age is None or age > BEHIND_SECONDS)

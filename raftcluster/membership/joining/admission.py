@@ -60,12 +60,15 @@ class Admission:
         answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         linked: Callable[[], Collection[str]] | None = None,
+        catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[Stream, bytes, Value], None] | None = None,
     ) -> None:
         """`on_refused(code, address, reason)` is called for each refusal; `answer(stream, question)` answers requests
-        for a tombstone; `members()` removes those that rejoin; `linked()` has the members that are up;
+        for a tombstone; `members()` removes those that rejoin; `linked()` has the members that are up, and
+        `catching_up()` those of them that still get the cluster's data;
         `form(stream, nonce, question)` answers an empty host."""
         self._linked = linked
+        self._catching_up = catching_up
         self._form = form
         self._host = host
         self._clock = clock
@@ -137,7 +140,8 @@ class Admission:
                     raise rejected(
                         "aborted",
                         f"generation {number} was given up: {record.reason}",
-                        remedy="start or remove the missing members, then join again with the same token and directory",
+                        remedy="start or remove the missing members, or wait for one that is catching up; "
+                        "then join again with the same token and directory",
                     )
                 raise rejected(Removed.code, "this node was removed again before it had its certificate")
             minted = [each for each in (view.active, view.pending) if each is not None and each.root]
@@ -374,6 +378,27 @@ class Admission:
                 remedy="synchronise both clocks (chrony, systemd-timesyncd)",
             )
 
+    def _check_turn(self, returning: Member) -> None:
+        """Raise `Rejected` if a generation for this member would cut off another one that is catching up.
+
+        That one cannot take part in a generation, so it would lose its links and its unfinished copy of the tables.
+        Its own readmission would do the same to this member, and so on for ever. A voter waits only for voters, and a
+        learner for no observer.
+        """
+        view = self._host.query("cluster", ClusterView.read)
+        if view.pending is not None:
+            return
+        rank = ("observer", "learner", "voter").index
+        behind = {*self._catching_up()} - {returning.node_id}
+        for each in view.live().values():
+            if each.node_id in behind and rank(each.role) >= rank(returning.role):
+                raise rejected(
+                    "catching-up",
+                    f"{returning.name} needs a new certificate, which has to wait until {each.name} has caught up",
+                    subject=each.name,
+                    remedy=f"it asks again by itself; to let it go first, stop {each.name}",
+                )
+
     def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Renew the certificate of a member that has missed a generation and proves one of its former keys."""
         node_id = asked["returning"]
@@ -394,7 +419,7 @@ class Admission:
         else:
             command = ["return", str(uuid.uuid4()), node_id, known[-1], request]
             command = attributed(command, member.name, peer_host(stream), READMISSION_REASON)
-            number = self.begin(command, _progress(stream))
+            number = self.begin(command, _progress(stream), lambda: self._check_turn(member))
         self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 
