@@ -18,6 +18,7 @@ from tests.checkers import (
     entries,
     gaps,
     greylisting,
+    health,
     leadership,
     leases,
     notices,
@@ -142,6 +143,7 @@ def judge(history: History, final: Final, rules: Rules, losses: Sequence[Loss]) 
         _leaders,
         _tables,
         _greylist,
+        _health,
         _leases,
         _notices,
         _lists,
@@ -282,6 +284,19 @@ def _greylist(verdict: Verdict, history: History, final: Final, rules: Rules) ->
         len(requests),
         greylisting.count_violations(decided, len(requests) - decided, final.counted),
     )
+
+
+def _health(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:
+    said = [
+        health.Sign(event["t"], event["process"], "ok" if event.get("level") == "ok" else "not ok")
+        for event in history.events
+        if event["e"] in ("health", "down")
+    ]
+    answers = [
+        health.Sign(check.ret, check.asked["process"], "decided" if check.decided else "degraded")
+        for check in history.of("check", outcome="ok")
+    ]
+    verdict.note("health", sum(each.kind == "ok" for each in said), health.violations(said + answers))
 
 
 def _leases(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:

@@ -138,12 +138,14 @@ def campaign(directory: Path, plan: Plan) -> bool:
     """One run; True when all is well."""
     faults: Counter[str] = Counter()
     losses: list[Loss] = []
+    violations: list[str] = []
     final: Final | None = None
     began = time.monotonic()
     problems: list[str] = []
     try:
         with Cluster(plan.size, directory, plan.seed) as cluster:
             losses = cluster.losses
+            violations = cluster.violations
             print(f"chaos: {plan.size} nodes run after {time.monotonic() - began:.1f} s", flush=True)
             run(cluster, plan, faults)
             final = finish(cluster)
@@ -156,11 +158,12 @@ def campaign(directory: Path, plan: Plan) -> bool:
     if final is None:
         keep = (
             *("linearizable", "configuration", "monotonic", "one leader"),
-            *("equal tables after", "greylist:", "places", "leases"),
+            *("equal tables after", "greylist:", "places", "leases", "health"),
         )
         verdict.violations = [text for text in verdict.violations if text.startswith(keep)]
     elif not plan.only:
         problems += shortcomings(verdict, faults)
+    verdict.violations += violations
     for line in (*told(verdict, faults), *(f"PROBLEM: {text}" for text in problems)):
         print(line)
     for text in verdict.violations[:50]:

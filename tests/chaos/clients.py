@@ -13,7 +13,7 @@ from io import BytesIO
 from random import Random
 from typing import Any, TypeVar
 
-from raftcluster import Envelope, Node
+from raftcluster import Envelope, Node, NodeHealth
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.aio import Iteration
@@ -220,6 +220,7 @@ class Sampler(Client):
             self._ending.wait(0.2)
         else:
             self.recorder.event("status", node=self.node.id, **{name: status[name] for name in self.NOTED})
+            self.recorder.event("health", level=NodeHealth.from_status(status).level)
 
 
 class Holder(Client):

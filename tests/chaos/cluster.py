@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from tests.chaos.clients import epoch
 from tests.chaos.network import Network
 from tests.chaos.nodes import PORT, NodeProcess, Refused, Silent
 from tests.chaos.volumes import FaultyVolume, Volume
+from tests.checkers import catching_up
 from tests.checkers.gaps import Loss
 from tests.checkers.greylisting import Rules
 from tests.support.helpers import eventually
@@ -58,6 +59,8 @@ class Cluster:
         self.random = Random(f"faults {seed}")
         self.losses: list[Loss] = []
         """Leaders that a fault has taken away."""
+        self.violations: list[str] = []
+        """These were found during the run, and not in its histories."""
         self.writes_lost = 0
         """Writes that were not synced and went with the power."""
         self._directory = directory
@@ -179,11 +182,22 @@ class Cluster:
         return leader is not None and last == applied and stable and all(state == states[0] for state in states)
 
     def recover(self) -> float:
-        """Wait until every member that runs can answer for the cluster; how long that took."""
+        """Wait until every member that runs has caught up and can answer for the cluster; how long that took."""
         began = time.monotonic()
+        behind = catching_up.violations(self._positions(), SETTLE_SECONDS)
+        self.violations += [f"catching up: {text}" for text in behind]
+        assert not behind, "a member does not catch up"
         for node in self.able():
             self.retried(partial(node.ask, "ready"), f"{node.name} answers again", SETTLE_SECONDS)
         return time.monotonic() - began
+
+    def _positions(self) -> Iterator[catching_up.Positions]:
+        """Yield again and again how far the members that run have got. One that does not answer counts as behind."""
+        while True:
+            states = self.states()
+            applied = {node.name: states.get(node.number, {}).get("applied_index", 0) for node in self.able()}
+            yield catching_up.Positions(time.monotonic(), applied)
+            self.wait(0.05)
 
     def snapshots_sent(self) -> int:
         """How many snapshots the nodes say that they have sent, since the beginning."""

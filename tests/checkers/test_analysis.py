@@ -45,6 +45,7 @@ class Recording:
         role = "leader" if leader == "a" else "voter"
         fields = {"term": term, "leader": leader, "role": role, "applied_index": applied, "cluster_time_ms": applied}
         self.event("status", node="a", **fields)
+        self.event("health", level="ok")
 
     def check(self, action: str, reason: str, delayed: int = 0, request: str = "", degraded: bool = False) -> None:
         self.did("check", result=[action, reason, delayed, degraded], triplet=7, request=request)
@@ -120,6 +121,15 @@ def judged(directory: Path, recording: Recording, final: Final = FINAL) -> Verdi
     path = directory / "mx1-001.history"
     path.write_text("".join(json.dumps(event) + "\n" for event in recording.events) + '{"t": 5, "e": "ok", "i')
     return judge(History([path]), final, Rules(4), [Loss(100, "SIGKILL of mx9")])
+
+
+def test_a_node_that_says_ok_while_it_answers_without_the_cluster_is_found(tmp_path: Path) -> None:
+    recording = good()
+    for _ in range(16):
+        recording.check("pass", "unavailable", degraded=True)
+        recording.waited(1.0)
+    (violation,) = judged(tmp_path, recording).violations
+    assert violation.startswith("health: mx1.001 said OK")
 
 
 def test_a_good_history_passes_and_every_checker_has_seen_some_of_it(tmp_path: Path) -> None:

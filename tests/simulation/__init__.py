@@ -16,6 +16,7 @@ profiles       which of all that happens in which kind of run
 checker        Raft's promises, from records, messages and public state; shares no code with the replica
 reference      the one history that all must have, carried out by a plain reading of the rules
 progress       a connected majority with working disks decides within seconds
+health         what each process says of its health, and whether its clients get results
 timekeeping    cluster time against true time
 greylisting    what no triplet may ever be told
 leasing        who may hold a lease, and believe that it does

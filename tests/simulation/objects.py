@@ -76,7 +76,7 @@ class ObjectWorkload(Workload):
         self._world.after(0.5, self._next)
 
     def _next(self) -> None:
-        if not self.patient:
+        if self.has_new_clients:
             self._any()
             self._world.after(self._world.random.expovariate(self._options.operations_per_second), self._next)
 
@@ -134,7 +134,7 @@ class ObjectWorkload(Workload):
         return None
 
     def _any(self, process: Process | None = None) -> None:
-        if not self.patient:
+        if self.has_new_clients:
             self._call(self._choices.choose(PART), process)
 
     def _call(self, request: Request, process: Process | None = None) -> list[Call]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from random import Random
 from typing import Final, Protocol
@@ -245,6 +246,16 @@ class Process:
             return
         self.checker.after(self)
         self.disk.kick()
+
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """Let the block read this process's clock, without a trace in the run."""
+        world = self.world
+        before = (world.time, world.rate, world.offset)
+        world.rate = self.rate
+        world.offset = self._offset
+        yield
+        world.time, world.rate, world.offset = before
 
     def wake(self) -> None:
         """Something happened: step soon."""

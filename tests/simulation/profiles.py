@@ -77,6 +77,8 @@ class Options:
     """Whether commands of several clients share an operation, with an id each."""
     healed: float = HEALED_SECONDS
     """Within this all must be well after the trouble."""
+    heals_under_load: bool = False
+    """Whether the load goes on after the trouble until all members have caught up. With an odd seed it always does."""
     disks_heal: bool = True
     """Whether disks are fast in the end."""
     reconnect: float = 0.3

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.node.planned_stop import STOP_RULES
+from raftcluster.node.status import match_indexes
 from raftcluster.notifications import machine as notifications_machine
+from tests.checkers import catching_up, health
 from tests.simulation import clones, damage, observers, rollbacks
 from tests.simulation.checker import Checker
 from tests.simulation.faults import Faults
+from tests.simulation.health import HealthWatch
 from tests.simulation.network import Network
 from tests.simulation.objects import ObjectWorkload
 from tests.simulation.process import Process, machines
@@ -75,6 +78,8 @@ class Simulation:
             process.network, process.peers = self.network, self.processes
         kind = ObjectWorkload if self.options.objects else BatchWorkload if self.options.batches else Workload
         self.workload = kind(self.world, self.options, self.processes, self.checker)
+        self.health = HealthWatch(self.world, self.processes)
+        self.workload.on_answer = self.health.on_answer
         self.residents: Residents | None = None
         if self.options.residents:
             self.residents = residents = Residents(self.world, self.processes, founders[0], self.checker, disabled)
@@ -112,12 +117,16 @@ class Simulation:
                 for _ in range(self.options.spares - world.random.randint(0, 1)):
                     self.residents.admit()
                 world.run(world.time + 3.0, self._failed)
+        self.health.begin()
         self.workload.begin()
         self.faults.begin()
         if self.options.lasting:
             Progress(world, self.processes, self.faults.harmed, self.workload, self.checker).begin()
         world.run(world.time + self.options.seconds, self._failed)
-        healed = self.heal()
+        # Half of the runs heal without load, because new entries would hide a member that needs them to get going.
+        healed = self.heal(under_load=self.options.heals_under_load or self.seed % 2 == 1)
+        for text in health.violations(self.health.signs):
+            self.checker.violate("health", text)
         if self.residents is not None and self.options.observers and not self.options.destroyed and not self._failed():
             observers.renew_without_observers(world, self.residents, lambda: self._until_healthy(list(self.processes)))
         if not self._failed():
@@ -141,7 +150,7 @@ class Simulation:
         self.checker.same_tables(self.world.random.choice(list(self.processes.values())))
         self.world.after(self.options.sweep, self._sweep)
 
-    def heal(self) -> float:
+    def heal(self, *, under_load: bool = False) -> float:
         """Liveness: runs apart from the trouble, so that it may ask for more."""
         began = self.world.time
         self.workload.patient = True
@@ -150,8 +159,33 @@ class Simulation:
         if self.options.part:
             self._until_healthy(self.faults.heal_in_part(self._founders))
         self.faults.heal()
+        if under_load and not self.options.part and not self.options.destroyed:
+            self._catch_up_under_load()
         self._until_healthy(list(self.processes))
         return self.world.time - began
+
+    def _catch_up_under_load(self) -> None:
+        self.workload.is_steady = True
+        for text in catching_up.violations(self._positions(), self.options.healed):
+            self.checker.violate("catching up", text)
+        self.workload.is_steady = False
+
+    def _positions(self) -> Iterator[catching_up.Positions]:
+        """Let time pass, and yield how far the leader, its voters and its learners have got.
+
+        This ends if there is no leader for too long, which `_until_healthy` then finds.
+        """
+        world = self.world
+        led_at = world.time
+        while not self._failed() and world.time < led_at + self.options.healed:
+            world.run(world.time + 0.25, self._failed)
+            up = {name: each.replica for name, each in self.processes.items() if each.replica is not None}
+            leaders = [each for each in up.values() if each.engine.is_leader]
+            if leaders:
+                led_at = world.time
+                leader = max(leaders, key=lambda each: each.engine.term)
+                members = up.keys() & {leader.me, *match_indexes(leader)}
+                yield catching_up.Positions(world.time, {name: up[name].engine.applied for name in members})
 
     def _until_healthy(self, well: list[str]) -> None:
         """Until those have a leader, and all clients their answers."""

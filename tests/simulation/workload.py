@@ -61,6 +61,10 @@ class Workload:
         self.open: dict[int, Client] = {}
         self.patient = False
         """Everything is healed: nobody gives up any more."""
+        self.is_steady = False
+        """New clients keep coming, although everything is healed."""
+        self.on_answer: Callable[[Process, bool], None] = lambda process, is_decided: None
+        """Is told of each attempt at a process whether it has had its result in time."""
         self._requests = Requests(world, checker)
         self._lines = 0
         self._settings: tuple[int, Any] = (0, None)
@@ -79,6 +83,10 @@ class Workload:
         self._heights: list[tuple[float, int]] = [(0.0, 0)]
         """(time, highest) of each rise."""
 
+    @property
+    def has_new_clients(self) -> bool:
+        return self.is_steady or not self.patient
+
     def begin(self) -> None:
         """Submit the operation that sets the greylist's waits; random operations follow once it is answered.
 
@@ -90,7 +98,7 @@ class Workload:
         self._world.after(0.5, self._next)
 
     def _next(self) -> None:
-        if self.patient:
+        if not self.has_new_clients:
             return
         if self.clients[0].results is None:
             self._world.after(0.1, self._next)
@@ -200,7 +208,11 @@ class Workload:
         replica = process.replica
         submit_index = self._first_asked(client, process)
         operation = Operation(client.machine, client.ident, submit_index, client.commands)
-        answer = partial(self._answered, client)
+
+        def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
+            self.on_answer(process, results is not None)
+            self._answered(client, results, error)
+
         process.run(lambda: replica.submit(operation, answer))
         process.wake()
         incarnation = process.incarnation
@@ -210,6 +222,7 @@ class Workload:
                 return
             keen = self.patient or client.number == 0  # the waits must be set, or all others are about nothing
             if process.up and process.incarnation == incarnation:
+                self.on_answer(process, False)
                 never: list[bool] = []
                 process.run(lambda: never.append(replica.outbox.give_up(client.ident, answer)))
                 if never == [True]:
@@ -388,6 +401,7 @@ class BatchWorkload(Workload):
         operation = Operation(machine, b"".join(ids), submit_index, [client.commands[0] for client in clients])
 
         def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
+            self.on_answer(process, results is not None)
             for client, result in zip(clients, results or (), strict=results is not None):
                 self._answered(client, [result], None)
 

@@ -1,0 +1,61 @@
+"""The rules about health and about catching up, in a run with a joining host whose copy of the tables never arrives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from raftcluster.consensus.ports import Bounds
+from raftcluster.node.alarms import health
+from raftcluster.node.alarms.conditions import AlarmCondition, NodeSample
+from raftcluster.node.alarms.tracker import AlarmTracker
+from tests.simulation.process import Process
+from tests.simulation.profiles import Options
+from tests.simulation.simulation import Simulation
+
+OPTIONS = Options(
+    voters=1,
+    spares=1,
+    seconds=24.0,
+    faults=("transfer",),
+    disks=("fast",),
+    healed=5.0,
+    heals_under_load=True,
+    bounds=Bounds(keep_entries=0),
+)
+
+
+def broken_rules(monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(Process, "_fetch", lambda *_: None)
+    run = Simulation("endless copy", 1, options=OPTIONS)
+    run.world.after(4.0, run.processes["s1"].start)
+    return "\n".join(run.run().violations)
+
+
+def test_the_host_is_found_to_stay_behind_and_does_not_say_ok(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = broken_rules(monkeypatch)
+    assert "s1 has applied" in found
+    assert "said OK" not in found
+
+
+def test_the_judgement_of_release_0_3_is_found_to_be_untrue(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It asked for no evidence, and a joining host looked neither at its log nor at its checks."""
+    find_progress = AlarmTracker._find_progress
+
+    def unless_joining(tracker: AlarmTracker, sample: NodeSample, *others: Any) -> Iterable[AlarmCondition]:
+        return find_progress(tracker, sample, *others) if sample.names else ()
+
+    monkeypatch.setattr(AlarmTracker, "_find_progress", unless_joining)
+    monkeypatch.setattr(health, "unfit_reason", lambda status: "")
+    assert "s1 said OK, and answered without the cluster" in broken_rules(monkeypatch)
+
+
+def test_a_cluster_that_only_changes_its_leader_says_ok_throughout() -> None:
+    run = Simulation("elections", 1, options=Options(voters=3, faults=("transfer",), disks=("fast",)))
+    started_at = run.world.time + 2.0
+    assert run.run().violations == []
+    assert max(each.replica.engine.term for each in run.processes.values() if each.replica) > 2
+    kinds = {each.kind for each in run.health.signs if each.at > started_at}
+    assert kinds & {"ok", "not ok"} == {"ok"}
