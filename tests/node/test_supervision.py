@@ -153,6 +153,16 @@ def test_a_failing_alarm_monitor_shows_in_the_health(monkeypatch: pytest.MonkeyP
         eventually(lambda: health(node).level == "ok")
 
 
+def test_a_holder_is_told_when_the_renewal_of_its_lease_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons: list[str] = []
+    with Cluster(1, mail=False) as cluster:
+        (node,) = cluster
+        lease = node.lease("job", on_lost=reasons.append)
+        monkeypatch.setattr(lease, "_renew_until_lost", fail)
+        lease.acquire()
+        assert eventually(lambda: reasons) == ["its renewal has failed with PlantedError"]
+
+
 def test_the_servers_do_not_fail_in_silence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

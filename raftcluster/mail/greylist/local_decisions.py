@@ -25,13 +25,14 @@ from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from itertools import chain, islice
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from struct import error as cut_short
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.local_records import (
@@ -95,10 +96,11 @@ class _Batch(NamedTuple):
     error: RaftclusterError | None = None
 
 
-class LocalDecisions:
+class LocalDecisions(Background):
     """The node's own decisions, and the worker that makes and merges them."""
 
     def __init__(self, host: Host, rows: Rows, node: bytes) -> None:
+        super().__init__("greylist", first_pause=RETRY_SECONDS)
         self._host, self._rows = host, rows
         self._label = (node.rstrip(b"\0")[: NODE_BYTES - 1] + b"*").ljust(NODE_BYTES, b"\0")
         self._records = LocalTable(rows, b"greylist/", LocalRecord.decode)
@@ -110,11 +112,9 @@ class LocalDecisions:
             "aliases": self._aliases,
         }
         """By the command that merges their rows, in the order of merging."""
-        self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch | None] = SimpleQueue()
+        self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch] = SimpleQueue()
         self._lock = threading.Lock()
-        self._closed = False
         self._troubles = QuietLog(log)
-        self._thread: threading.Thread | None = None
         # Only the worker uses what follows.
         self._merging = False
         self._wanted: list[_MergeFirst] = []
@@ -177,70 +177,68 @@ class LocalDecisions:
 
     def close(self) -> None:
         """Answer waiting requests and end the worker. Records stay on the disk. Idempotent."""
-        with self._lock:
-            self._closed = True
-            thread = self._thread
-        if thread is not None and thread.is_alive() and thread is not threading.current_thread():
-            self._jobs.put(None)
-            thread.join()
+        with self._lock:  # No request is queued after the worker's last look.
+            self._closed.set()
+        super().close()
 
     def _start(self, job: _Decide | _MergeFirst | None = None) -> bool:
         """Queue a job, and start the worker if necessary. False when that is impossible."""
         with self._lock:
-            if self._closed or self._jobs.qsize() >= WAITING_MAX:
+            if self._closed.is_set() or self._jobs.qsize() >= WAITING_MAX:
                 return False
-            if self._thread is None:
-                thread = threading.Thread(target=self._run, name="raftcluster-greylist", daemon=True)
-                try:
-                    thread.start()
-                except RuntimeError as error:  # The system has no more threads; the next request tries again.
-                    self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
-                    return False
-                self._thread = thread
+            try:
+                self.start()
+            except RuntimeError as error:  # The system has no more threads; the next request tries again.
+                self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
+                return False
             if job is not None:
-                self._jobs.put(job)
+                self._queue(job)
             return True
+
+    def _queue(self, job: _Decide | _MergeFirst | _Batch) -> None:
+        self._jobs.put(job)
+        self.wake()
 
     # --- worker
 
-    def _run(self) -> None:
-        ending = False
-        while not ending:
-            requests: list[_Decide] = []
-            failed = False
-            try:
-                job = self._jobs.get(timeout=self._idle_seconds())
-                while True:
-                    if job is None:
-                        ending = True
-                    elif isinstance(job, _Decide):
-                        requests.append(job)
-                    elif isinstance(job, _MergeFirst):
-                        self._want(job)
-                    else:
-                        failed = self._on_merge_result(job)
-                    if ending or len(requests) >= GROUP:
-                        break
-                    job = self._jobs.get_nowait()
-            except Empty:
-                pass
-            if late := [each for each in self._wanted if each.end <= time.monotonic()]:
-                self._report(
-                    late, Unavailable("the cluster has not taken what this node decided alone in time", subject=NAME)
-                )
-            added = self._decide(requests) if requests else 0
-            if ending:
-                self._report(self._wanted, Unavailable("the node is closed", subject=self._host.name))
-            elif not self._merging and (self._wanted or not (requests or failed)):
-                self._merge()
-            else:
-                self._remove_expired(2 * added)
+    def _step(self) -> float:
+        requests, has_merge_failed = self._take_jobs()
+        if late := [each for each in self._wanted if each.end <= time.monotonic()]:
+            text = "the cluster has not taken what this node decided alone in time"
+            self._report(late, Unavailable(text, subject=NAME))
+        added = self._decide(requests) if requests else 0
+        if not self._merging and (self._wanted or not (requests or has_merge_failed)):
+            self._merge()
+        else:
+            self._remove_expired(2 * added)
+        return self._idle_seconds() if self._jobs.empty() else 0.0
 
-    def _idle_seconds(self) -> float | None:
+    def _finish(self) -> None:
+        while not self._jobs.empty():
+            requests, _ = self._take_jobs()
+            if requests:
+                self._decide(requests)
+        self._report(self._wanted, Unavailable("the node is closed", subject=self._host.name))
+
+    def _take_jobs(self) -> tuple[list[_Decide], bool]:
+        """Take queued jobs until there are `GROUP` requests. Return those, and whether a merge has failed."""
+        requests: list[_Decide] = []
+        has_merge_failed = False
+        while len(requests) < GROUP and not self._jobs.empty():
+            job = self._jobs.get()
+            if isinstance(job, _Decide):
+                requests.append(job)
+            elif isinstance(job, _MergeFirst):
+                self._want(job)
+            else:
+                has_merge_failed = self._on_merge_result(job)
+        return requests, has_merge_failed
+
+    def _idle_seconds(self) -> float:
         if self._wanted:
             return max(0.0, min(each.end for each in self._wanted) - time.monotonic())
         unmerged = any(table.may_have_rows for table in self._tables.values())
-        return RETRY_SECONDS if unmerged and not self._merging else None
+        return RETRY_SECONDS if unmerged and not self._merging else UNTIL_WOKEN
 
     def _want(self, job: _MergeFirst) -> None:
         try:
@@ -276,8 +274,9 @@ class LocalDecisions:
                     self._repeated.popitem(last=False)
         except (RaftclusterError, ValueError, cut_short) as error:  # Also a damaged row in the cluster's tables.
             self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
-        for job, answer in zip(jobs, answers, strict=True):
-            job.on_decided(answer)
+        finally:
+            for job, answer in zip(jobs, answers, strict=True):
+                job.on_decided(answer)
         return added
 
     def _decide_one(self, request: CheckRequest, group: _Group) -> CheckOutcome | SettingsRevision | None:
@@ -367,11 +366,11 @@ class LocalDecisions:
             self._report(self._wanted, error)
             return
         if batch is not None:
-            self._merging = True
             try:
-                self._host.submit(NAME, batch.command, lambda _, error: self._jobs.put(batch._replace(error=error)))
+                self._host.submit(NAME, batch.command, lambda _, error: self._queue(batch._replace(error=error)))
             except STORE_ERRORS as error:  # The node has stopped for good.
-                self._jobs.put(batch._replace(error=error))
+                self._queue(batch._replace(error=error))
+            self._merging = True
 
     def _next_batch(self) -> _Batch | None:
         for verb, table in self._tables.items():
