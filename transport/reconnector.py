@@ -134,6 +134,11 @@ class Reconnector(Background):
             if self._socket is not None:
                 sockets.abort(self._socket)
 
+    @property
+    def is_running(self) -> bool:
+        """True from the start of the thread until its end."""
+        return self._thread is not None and self._thread.is_alive()
+
     def _step(self) -> float:
         if self._wait_until_due() and (connection := self._try_to_dial()) is not None:
             self._failure_level = logging.INFO

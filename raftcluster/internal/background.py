@@ -50,11 +50,6 @@ class Background(ABC):
         self._thread: threading.Thread | None = None
         self._thread_lock = threading.Lock()
 
-    @property
-    def is_running(self) -> bool:
-        """True from the start of the thread until its end."""
-        return self._thread is not None and self._thread.is_alive()
-
     def start(self) -> None:
         """Start the thread, unless it was started or closed before. Raises `RuntimeError` if the system refuses."""
         with self._thread_lock:
@@ -120,6 +115,11 @@ class BackgroundTask(Background):
     def __init__(self, name: str, step: Callable[[], float | None], *, close_seconds: float | None = None) -> None:
         super().__init__(name, close_seconds=close_seconds)
         self._function = step
+
+    @property
+    def is_running(self) -> bool:
+        """True from the start of the thread until its end."""
+        return self._thread is not None and self._thread.is_alive()
 
     def _step(self) -> float | None:
         return self._function()
