@@ -16,7 +16,8 @@ import errno
 import os
 import resource
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -35,6 +36,12 @@ if TYPE_CHECKING:
 
 LmdbError: Final = lmdb.Error
 
+DATA: Final = "data.mdb"
+LOCK: Final = "lock.mdb"
+DRAFT_PREFIX: Final = "draft-"
+
+_draft_numbers: Final = count(1)
+"""Each draft gets another name, because py-lmdb refuses to open a name twice, even after the file was renamed."""
 _CORRUPT: Final = (lmdb.InvalidError, lmdb.CorruptedError, lmdb.VersionMismatchError, lmdb.PageNotFoundError)
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 _UNSUITABLE: Final = (lmdb.BadValsizeError, lmdb.DbsFullError)
@@ -50,6 +57,13 @@ def database_names(transaction: Transaction) -> list[str]:
     return [key.removesuffix(b"\0").decode() for key in transaction.cursor().iternext(keys=True, values=False)]
 
 
+def remove_drafts(path: Path) -> None:
+    """Remove the files of the drafts in `path` that were not published."""
+    for file in path.glob(f"{DRAFT_PREFIX}*"):
+        with suppress(OSError):  # A disk that refuses this will also refuse the next write, which reports it.
+            file.unlink()
+
+
 def _address_space() -> int:
     """The limit of this process in bytes; 0 without one."""
     return max(0, resource.getrlimit(resource.RLIMIT_AS)[0])
@@ -58,18 +72,22 @@ def _address_space() -> int:
 class Environment:
     """Wraps an LMDB environment in a directory of its own.
 
-    One thread writes, and any may read. `close` and `reopen` end all transactions, so they may be called only while no
+    One thread writes, and any may read. `close` ends all transactions, so it may be called only while no
     other thread is in a call.
     """
 
-    def __init__(self, path: Path, map_bytes: int, *, read_ahead: bool = True) -> None:
+    def __init__(self, path: Path, map_bytes: int, *, read_ahead: bool = True, is_draft: bool = False) -> None:
         """Open the environment at `path`, or create it.
+
+        A *draft* is an empty environment beside the one at `path`, whose place it takes with `publish`.
 
         Raises `StorageFailed` if it is damaged, `StorageFull` if even an empty one does not fit, and `MissingPrivilege`
         if this user may not use it.
         """
         self.path = path
+        self.is_closed = False
         self._read_ahead = read_ahead
+        self._data = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
             path.mkdir(mode=0o700, exist_ok=True)
         except PermissionError as error:
@@ -126,24 +144,33 @@ class Environment:
         with self.reading() as transaction:
             return database_names(transaction)
 
-    def reopen(self) -> None:
-        """Close and open again: all handles are void. Raises as opening does."""
-        map_bytes = int(self._env.info()["map_size"])
-        self._env.close()
-        self._env = self._opened(map_bytes)
+    def publish(self) -> None:
+        """Let this draft replace the files of the environment at `path`, at once and durably. Both stay open.
+
+        LMDB fills its lock file anew when no process has it open, so a crash between the two renames does no harm.
+        """
+        try:
+            os.replace(f"{self._data}-lock", self.path / LOCK)
+            os.replace(self._data, self.path / DATA)
+            sync_directory(self.path)
+        except OSError as error:
+            raise disk.failed(self.path, f"replacing the files in {self.path} failed: {error.strerror}") from error
 
     def close(self) -> None:
         """Close it. Idempotent."""
+        self.is_closed = True
         self._env.close()
 
     def _opened(self, map_bytes: int) -> lmdb.Environment:
-        data = str(self.path / "data.mdb")
+        data = str(self._data)
+        is_draft = self._data.name != DATA
         # LMDB would block on a pipe.
         if os.path.exists(data) and not os.path.isfile(data):
             raise disk.corrupt(self.path, "data.mdb is no regular file")
         try:
             env = lmdb.open(
-                str(self.path),
+                data if is_draft else str(self.path),
+                subdir=not is_draft,
                 map_size=map_bytes,
                 max_dbs=limits.TABLES,
                 max_spare_txns=1,
@@ -168,9 +195,8 @@ class Environment:
         pages were freed before they were written.
         """
         size = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
-        data = self.path / "data.mdb"
-        if data.stat().st_size < size:
-            os.truncate(data, size)
+        if self._data.stat().st_size < size:
+            os.truncate(self._data, size)
 
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
         """Translate an error of LMDB, as described above."""

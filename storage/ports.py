@@ -216,8 +216,11 @@ class TableStore(Protocol):
         Returns None if nothing was ever written. Raises `Unavailable` once the store is closed.
         """
 
+    def estimate_snapshot_bytes(self) -> int:
+        """Return about how many bytes the rows of a snapshot take on the wire. Any thread may call this."""
+
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: Callable[[bool], None]) -> None:
-        """Replace all tables in one transaction, then call `done(True)`.
+        """Replace all tables at once, then call `done(True)`.
 
         Nothing changes, and `done(False)` is called, if that would turn the index back, if `chunks` is invalid or
         raises, or if the disk is full. `chunks` is consumed on the checkpoint thread.

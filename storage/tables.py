@@ -16,9 +16,9 @@ one's number to the next while readers still use it.
 one unit gets a Bloom filter of all its keys, which answers for most absent ones. The writer adds a unit's keys before
 it commits.
 
-**Memory.** Until the environment is closed, LMDB keeps memory for every page that its largest transaction has changed.
-After the installation of a snapshot, that is as much as all tables. So the environment is then opened again, between
-two reads of the tick thread, as soon as neither the writer nor a snapshot's reader uses it.
+**Installing a snapshot.** LMDB holds the pages of a transaction in memory, and cannot reuse those that it replaces. So
+a snapshot is written to a new file in small transactions, and that file then takes the place of the old one. The tick
+thread reads the old file until its next `refresh`.
 
 **Full disk.** A unit is retried and keeps its place before later ones. An install cannot be retried, because its source
 is consumed, and so it is answered with False.
@@ -31,7 +31,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from itertools import islice, takewhile
+from contextlib import ExitStack, closing
+from functools import partial
+from itertools import chain, islice, takewhile
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -40,8 +42,8 @@ from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageR
 from raftcluster.internal import failpoints, limits
 from raftcluster.storage import disk, runs
 from raftcluster.storage.bloom import BloomFilter
-from raftcluster.storage.environment import Environment, LmdbError, database_names
-from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
+from raftcluster.storage.environment import Environment, LmdbError, database_names, remove_drafts
+from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, size_of, validated
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
 
@@ -67,6 +69,12 @@ FILTER_BITS: Final = 8
 RECENT_ROWS: Final = 64  # that a view keeps in memory, ...
 RECENT_KEY_BYTES: Final = 16  # ... if their keys are shorter, as those of settings and cursors, ...
 RECENT_VALUE_BYTES: Final = 1024  # ... and their values no longer
+INSTALL_CHUNKS: Final = 8
+"""One transaction installs this many chunks of a snapshot."""
+SAMPLE_ROWS: Final = 256
+"""The size of a table is estimated from this many of its rows."""
+ROW_WIRE_BYTES: Final = 5
+"""In a snapshot, a small row takes this many bytes beside its key and its value."""
 
 logger = logging.getLogger(__name__)
 
@@ -78,6 +86,7 @@ _Job = tuple[Unit, _Done] | tuple[int, bytes, Iterable[Chunk], _Done]
 class _State(NamedTuple):
     """The databases after a transaction of the writer."""
 
+    env: Environment
     handles: Handles
     generations: Generations
     row: bytes | None
@@ -93,6 +102,7 @@ class _View:
     """
 
     def __init__(self, transaction: Transaction, state: _State) -> None:
+        self.env = state.env
         handles = self.handles = state.handles
         self.transaction, self.filters = transaction, state.filters
         self.generations = {
@@ -144,11 +154,48 @@ class _View:
             if table not in self.generations
         }
 
+    def estimate_bytes(self, table: str) -> int:
+        """Return about how many bytes the table takes in a snapshot. A row that is also in a run counts twice."""
+        sample = _take(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
+        if not sample:
+            return 0
+        rows: int = sum(self.transaction.stat(each)["entries"] for each in [self.handles[table], *self._runs_of(table)])
+        return rows * size_of(sample) // len(sample) + rows * ROW_WIRE_BYTES
+
+
+def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:
+    """Return the next `rows`, up to the one with which they reach `most_bytes`."""
+    taken: list[Row] = []
+    size = 0
+    for row in rows:
+        taken.append(row)
+        size += len(row[0]) + len(row[1])
+        if size >= most_bytes:
+            break
+    return taken
+
 
 def _reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
     """(log index, anchor) in the database `checkpoint`."""
     index, anchor = transaction.get(INDEX, None, meta), transaction.get(ANCHOR, None, meta)
     return None if index is None or anchor is None else (int.from_bytes(index), anchor)
+
+
+def _database(env: Environment, name: str, handles: Handles, transaction: Transaction) -> Database:
+    """Return the handle of a database, which is created and added to `handles` if it is absent."""
+    if name not in handles:
+        handles[name] = env.database(name, transaction)
+    return handles[name]
+
+
+def _fill(env: Environment, chunks: Iterator[Chunk]) -> Handles:
+    """Write `chunks` into an empty environment, a few in each transaction, and return the handles of their tables."""
+    handles: Handles = {}
+    for first in chunks:
+        with env.write() as transaction:
+            for table, rows in chain([first], islice(chunks, INSTALL_CHUNKS - 1)):
+                transaction.cursor(_database(env, table, handles, transaction)).putmulti(rows, append=True)
+    return handles
 
 
 class LmdbTableStore:
@@ -168,16 +215,17 @@ class LmdbTableStore:
         """
         self.health: Health = "ok"
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
-        self._env = Environment(path, map_bytes, read_ahead=False)  # The tables may be larger than the memory.
+        # Nothing is read ahead, because the tables may be larger than the memory.
+        self._open = partial(Environment, path, map_bytes, read_ahead=False)
+        env = self._open()
+        remove_drafts(path)
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
         self._closed = False
-        self._installed = False
-        """A snapshot has been installed since the environment was opened."""
+        self._replaced: list[Environment] = []
+        """Snapshots have replaced these environments, which are still open."""
         self._swept = False
         """A slice has been swept since the last `renew`."""
-        self._opened = 1
-        """The number of times that the environment was opened; a view of an earlier time is void."""
         self._guard = threading.Lock()  # held while a snapshot reads, so that the environment is not closed under it
         self._publishing = threading.Lock()  # held by the writer through a transaction, until its state is published
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
@@ -189,13 +237,21 @@ class LmdbTableStore:
         self._behind: float = 0
         """Keys to sweep to keep pace with the units."""
         try:
-            self._meta = self._env.database(CHECKPOINT)
-            self._state = self._load()
+            env.database(CHECKPOINT)
+            self._state = self._load(env)
             self._view = self._begin()
         except BaseException:
-            self._env.close()
+            env.close()
             raise
         self._writer.start()
+
+    @property
+    def _env(self) -> Environment:
+        return self._state.env
+
+    @property
+    def _meta(self) -> Database:
+        return self._state.handles[CHECKPOINT]
 
     # --- the tick thread
 
@@ -207,8 +263,9 @@ class LmdbTableStore:
 
         The result is 0 if that is unknown. A log with fewer frames has lost its end.
         """
-        with self._env.reading() as transaction:
-            return int.from_bytes(transaction.get(LOG, b"", self._meta))
+        state = self._state
+        with state.env.reading() as transaction:
+            return int.from_bytes(transaction.get(LOG, b"", state.handles[CHECKPOINT]))
 
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value of `key`, or None. Raises `StorageFailed` for damaged pages.
@@ -256,8 +313,12 @@ class LmdbTableStore:
 
     def refresh(self) -> None:
         self._view.abort()
-        if self._installed:
-            self._reopen()
+        # While a snapshot is being read, the next call tries again.
+        if self._replaced and self._guard.acquire(blocking=False):
+            try:
+                self._close_replaced()
+            finally:
+                self._guard.release()
         self._view = self._begin()
 
     def renew(self) -> None:
@@ -268,25 +329,10 @@ class LmdbTableStore:
                 view, self._view = self._view, view
             view.abort()
 
-    def _reopen(self) -> None:
-        """Open the environment again, to release memory.
-
-        If another thread is using it, the next `refresh` tries again.
-        """
-        if not self._guard.acquire(blocking=False):
-            return
-        try:
-            if self._publishing.acquire(blocking=False):
-                try:
-                    self._installed = False
-                    self._opened += 1
-                    self._env.reopen()
-                    self._meta = self._env.database(CHECKPOINT)
-                    self._state = self._state._replace(handles=self._handles())
-                finally:
-                    self._publishing.release()
-        finally:
-            self._guard.release()
+    def _close_replaced(self) -> None:
+        """Close the environments that snapshots have replaced, which frees their disk space."""
+        while self._replaced:
+            self._replaced.pop().close()
 
     def checkpoint(self, unit: Unit, done: _Done) -> None:
         self._queue.put((unit, done))
@@ -306,49 +352,54 @@ class LmdbTableStore:
             with self._guard:
                 self._closed = True
                 self._view.abort()
+                self._close_replaced()
                 self._env.close()
 
     # --- snapshots, any thread
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
         with self._guard:
-            self._check_open(self._opened)
+            self._check_open(self._env)
             view = self._begin()
             if view.reached is None:
                 view.abort()
                 return None
-            counts, opened = view.counts(), self._opened
-        return Snapshot(*view.reached, counts, self._chunks(view, chunk_bytes, opened))
+            counts = view.counts()
+        return Snapshot(*view.reached, counts, self._chunks(view, chunk_bytes))
 
-    def _chunks(self, view: _View, chunk_bytes: int, opened: int) -> Generator[Chunk, None, None]:
+    def estimate_snapshot_bytes(self) -> int:
+        with self._guard:
+            self._check_open(self._env)
+            view = self._begin()
+            try:
+                return sum(map(view.estimate_bytes, view.tables()))
+            except LmdbError as error:
+                raise self._env.refusal(error) from error
+            finally:
+                view.abort()
+
+    def _chunks(self, view: _View, chunk_bytes: int) -> Generator[Chunk, None, None]:
         try:
             for table in view.tables():
                 with self._guard:
-                    self._check_open(opened)
+                    self._check_open(view.env)
                     rows = view.rows(table)
-                while chunk := self._chunk(rows, chunk_bytes, opened):
+                while chunk := self._chunk(view, rows, chunk_bytes):
                     yield table, chunk
         except LmdbError as error:
             raise self._env.refusal(error) from error
         finally:
             view.abort()
 
-    def _chunk(self, rows: Iterator[Row], chunk_bytes: int, opened: int) -> list[Row]:
+    def _chunk(self, view: _View, rows: Iterator[Row], chunk_bytes: int) -> list[Row]:
         with self._guard:
-            self._check_open(opened)
-            chunk: list[Row] = []
-            size = 0
-            for row in rows:
-                chunk.append(row)
-                size += len(row[0]) + len(row[1])
-                if size >= chunk_bytes:
-                    break
-            return chunk
+            self._check_open(view.env)
+            return _take(rows, chunk_bytes)
 
-    def _check_open(self, opened: int) -> None:
+    def _check_open(self, env: Environment) -> None:
         if self._closed:
             raise Unavailable("the tables are closed", subject=str(self._env.path))
-        if opened != self._opened:
+        if env.is_closed:
             raise Unavailable("a snapshot has replaced the tables", subject=str(self._env.path), remedy="ask again")
 
     # --- the checkpoint thread
@@ -406,7 +457,7 @@ class LmdbTableStore:
                     return False
 
                 def open_database(name: str) -> Database:
-                    return self._database(name, handles, transaction)
+                    return _database(self._env, name, handles, transaction)
 
                 for table in sorted(unit.changes):
                     changes = unit.changes[table]
@@ -431,10 +482,11 @@ class LmdbTableStore:
                         names = [table, *(run for each in generations.get(table, ()) for run in each.runs)]
                         if made := self._new_filter(transaction, [handles[name] for name in names]):
                             filters[table] = made
-                row = self._set_reached(transaction, unit.index, unit.anchor, generations)
+                self._set_reached(transaction, self._meta, unit.index, unit.anchor)
+                row = self._set_runs(transaction, generations)
                 failpoints.reach("tables.commit.before")
             failpoints.reach("tables.commit.after")
-            self._state = _State(handles, generations, row, filters)
+            self._state = _State(self._env, handles, generations, row, filters)
         self._behind += due
         if bursts:
             self._last_burst = time.monotonic()
@@ -482,7 +534,7 @@ class LmdbTableStore:
                         if not newer:
                             del generations[table]
                         row = self._set_runs(transaction, generations)
-                self._state = _State(state.handles, generations, row, state.filters)
+                self._state = state._replace(generations=generations, row=row)
         except StorageFull:
             return 0
         self._swept = True
@@ -509,39 +561,35 @@ class LmdbTableStore:
         return True
 
     def _replace(self, index: int, anchor: bytes, chunks: Iterable[Chunk]) -> bool:
-        with self._publishing:
-            handles = dict(self._state.handles)
-            self._state = self._state._replace(filters={})  # before a view can see keys that they lack
-            with self._env.write() as transaction:
-                before = _reached(transaction, self._meta)
-                if before is not None and index < before[0]:
-                    return False
-                for table, handle in handles.items():
-                    if table != CHECKPOINT:
-                        transaction.drop(handle, delete=False)
-                for table, rows in validated(chunks):
-                    transaction.cursor(self._database(table, handles, transaction)).putmulti(rows, append=True)
-                row = self._set_reached(transaction, index, anchor, {})
-                failpoints.reach("snapshot.install.before")
+        """Put a file with these rows in the place of the tables. Returns False if that would turn the index back."""
+        old = self._env
+        with old.reading() as transaction:
+            before = _reached(transaction, self._meta)
+            log_frames = transaction.get(LOG, None, self._meta)
+        if before is not None and index < before[0]:
+            return False
+        with ExitStack() as undo:
+            undo.callback(remove_drafts, old.path)
+            draft = undo.enter_context(closing(self._open(is_draft=True)))
+            handles = _fill(draft, validated(chunks))
+            with draft.write() as transaction:
+                meta = _database(draft, CHECKPOINT, handles, transaction)
+                if log_frames is not None:
+                    transaction.put(LOG, log_frames, db=meta)
+                self._set_reached(transaction, meta, index, anchor)
+            failpoints.reach("snapshot.install.before")
+            draft.publish()
             failpoints.reach("snapshot.install.after")
-            self._state = _State(handles, {}, row, {})
-            self._installed = True
+            undo.pop_all()
+        self._state = _State(draft, handles, {}, None, {})
+        self._replaced.append(old)
         return True
 
-    def _database(self, name: str, handles: Handles, transaction: Transaction) -> Database:
-        """The handle of a database, which is created and added to `handles` when absent."""
-        if name not in handles:
-            handles[name] = self._env.database(name, transaction)
-        return handles[name]
-
-    def _set_reached(
-        self, transaction: Transaction, index: int, anchor: bytes, generations: Generations
-    ) -> bytes | None:
-        transaction.put(INDEX, index.to_bytes(8), db=self._meta)
-        transaction.put(ANCHOR, anchor, db=self._meta)
+    def _set_reached(self, transaction: Transaction, meta: Database, index: int, anchor: bytes) -> None:
+        transaction.put(INDEX, index.to_bytes(8), db=meta)
+        transaction.put(ANCHOR, anchor, db=meta)
         if self._log is not None:
-            transaction.put(LOG, self._log().to_bytes(8), db=self._meta)
-        return self._set_runs(transaction, generations)
+            transaction.put(LOG, self._log().to_bytes(8), db=meta)
 
     def _set_runs(self, transaction: Transaction, generations: Generations) -> bytes | None:
         if not generations:
@@ -558,24 +606,21 @@ class LmdbTableStore:
 
     # --- handles and views
 
-    def _handles(self) -> Handles:
-        return {name: self._env.database(name) for name in self._env.names()}
-
-    def _load(self) -> _State:
+    def _load(self, env: Environment) -> _State:
         """The state that the last process has left. Reads all keys in runs, 0.4 us each."""
-        handles = self._handles()
-        with self._env.reading() as transaction:
-            row = transaction.get(RUNS, None, self._meta)
+        handles = {name: env.database(name) for name in env.names()}
+        with env.reading() as transaction:
+            row = transaction.get(RUNS, None, handles[CHECKPOINT])
             if row is None:
-                return _State(handles, {}, None, {})
+                return _State(env, handles, {}, None, {})
             try:
                 generations = {
                     table: self._load_runs(transaction, handles, table, found)
                     for table, found in runs.decode(row).items()
                 }
             except (ValueError, TypeError, LookupError, RaftclusterError) as error:
-                raise disk.corrupt(self._env.path, f"its list of runs is invalid: {error!r}") from error
-        return _State(handles, generations, row, {})
+                raise disk.corrupt(env.path, f"its list of runs is invalid: {error!r}") from error
+        return _State(env, handles, generations, row, {})
 
     def _load_runs(
         self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
@@ -593,12 +638,12 @@ class LmdbTableStore:
         try:
             while True:
                 state = self._state
-                transaction = self._env.read()
+                transaction = state.env.read()
                 if state is not self._state:  # After several commits, other runs may have the same names.
                     transaction.abort()
                     continue
                 names = database_names(transaction)
-                seen = transaction.get(RUNS, None, self._meta)
+                seen = transaction.get(RUNS, None, state.handles[CHECKPOINT])
                 if seen == state.row and all(name in state.handles for name in names):
                     return _View(transaction, state)
                 transaction.abort()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 import threading
@@ -21,18 +22,24 @@ ROW_BYTES = 120
 CHUNK_ROWS = 1_000
 
 MEMORY = """
-import re, sys
+import queue, re, sys
 from pathlib import Path
 from raftcluster.internal import malloc
 from raftcluster.storage.tables import LmdbTableStore
-from tests.storage.test_install import installed
+from tests.storage.test_install import chunks
 def held():
     return int(re.search(r"^Anonymous: +([0-9]+) kB$", open("/proc/self/smaps_rollup").read(), re.MULTILINE)[1])
 malloc.lean()
 store = LmdbTableStore(Path(sys.argv[1]))
 before = held()
+def watched():
+    yield from chunks(400_000)
+    print(held() - before)
 for index in (1, 2):
-    installed(store, index, 200_000)
+    done = queue.SimpleQueue()
+    store.install(index, b"anchor", watched(), done.put)
+    assert done.get()
+    store.refresh()
     malloc.trim()
     print(held() - before)
 store.close()
@@ -51,16 +58,35 @@ def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes
     store.refresh()
 
 
-def test_an_installed_snapshot_takes_no_memory_once_it_is_read(tmp_path: Path) -> None:
-    """LMDB used to keep a page in memory for each page that its largest transaction had changed.
-
-    After a snapshot these pages were as large as all tables together, and they stayed until the node was closed.
-    """
+def test_a_snapshot_is_not_in_memory_while_it_is_installed_nor_afterwards(tmp_path: Path) -> None:
+    """LMDB keeps a page in memory for each page that its largest transaction has changed."""
     command = [sys.executable, "-c", MEMORY, str(tmp_path)]
     told = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
     # The arena of the writing thread may keep its spare bytes, which `malloc.trim` does not return.
     allowed = malloc.SPARE_BYTES + 200_000 * ROW_BYTES // 4
     assert all(int(kib) * 1024 < allowed for kib in told), told
+
+
+def test_the_tables_take_no_more_space_after_many_snapshots_than_after_one(tmp_path: Path) -> None:
+    sizes = set()
+    with closing(LmdbTableStore(tmp_path)) as store:
+        for index in (1, 2, 3):
+            installed(store, index, 20_000)
+            sizes.add(sum(file.stat().st_size for file in tmp_path.iterdir()))
+    assert len(sizes) == 1
+
+
+def test_an_install_that_a_crash_has_ended_leaves_the_old_tables_and_no_other_file(tmp_path: Path) -> None:
+    def until_the_crash() -> Iterator[tuple[str, list[Row]]]:
+        yield from chunks(20_000, b"new")
+        shutil.copytree(tmp_path / "running", tmp_path / "crashed")
+
+    with closing(LmdbTableStore(tmp_path / "running")) as store:
+        installed(store, 1, 1_000, b"old")
+        store.install(2, b"anchor", until_the_crash(), lambda is_installed: None)
+    with closing(LmdbTableStore(tmp_path / "crashed")) as store:
+        assert store.get("a.one", bytes(16)) == b"old"
+    assert {file.name for file in (tmp_path / "crashed").iterdir()} == {"data.mdb", "lock.mdb"}
 
 
 def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_path: Path) -> None:
@@ -79,7 +105,7 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
         assert {value for _, rows in after.chunks for _, value in rows} == {b"other"}
 
 
-def test_a_writer_goes_on_with_the_handles_of_the_reopened_environment(tmp_path: Path) -> None:
+def test_a_writer_goes_on_with_the_handles_of_the_new_environment(tmp_path: Path) -> None:
     """Units, bursts that make runs, and snapshots from other threads, while snapshots are installed again and again."""
     ending, troubles = threading.Event(), []
 

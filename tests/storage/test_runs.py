@@ -252,24 +252,20 @@ def test_a_filter_that_few_changes_have_filled_is_dropped(written: Written) -> N
     written.check()
 
 
-@pytest.mark.parametrize("point", ["tables.commit.after", "snapshot.install.after"])
 def test_a_view_finds_new_keys_before_their_state_is_published(
-    written: Written, monkeypatch: pytest.MonkeyPatch, point: str
+    written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, seen, answers = written.store, [], []
     rows = {b"new %02d" % number: b"v" for number in range(20)}
 
     def read(reached: str) -> None:
-        if reached == point:
+        if reached == "tables.commit.after":
             store.refresh()
             seen.append({key: store.get("a.one", key) for key in rows})
 
     store._view.filters["a.one"].left = 0
     monkeypatch.setattr(tables.failpoints, "reach", read)
-    if point == "tables.commit.after":
-        store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
-    else:
-        store.install(2, b"anchor", [("a.one", list(rows.items()))], answers.append)
+    store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
     assert eventually(lambda: answers) == [True] and seen == [rows]
 
 

@@ -38,6 +38,7 @@ from raftcluster.storage.ports import (
     Row,
     Snapshot,
     Unit,
+    size_of,
     validated,
 )
 
@@ -319,6 +320,11 @@ class MemoryTables(_Health):
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: Callable[[bool], None]) -> None:
         """Queue a replacement of everything."""
         self._queue((index, anchor, chunks), done)
+
+    def estimate_snapshot_bytes(self) -> int:
+        """Return the size of all keys and values."""
+        snapshot = self.snapshot()
+        return 0 if snapshot is None else sum(size_of(rows) for _, rows in snapshot.chunks)
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
         """The newest durable unit's tables, copied."""
