@@ -37,6 +37,8 @@ from raftcluster.storage.ports import Health, LogImage, Record
 from raftcluster.storage.segment import Damage, LogState, Replay, SegmentPosition
 
 RETRY_SECONDS: Final = 0.1  # while the disk is full
+MANY_SEGMENTS: Final = 16
+"""With more segments than this, each new one is longer than the last. A reader of the log opens all at once."""
 SUFFIX: Final = ".segment"
 NEXT: Final = "next"
 
@@ -293,12 +295,12 @@ class LogStore:
     def _following(self, full_after: float) -> int:
         """Return the length of the next segment, given the seconds in which the last one was filled.
 
-        A busy log gets long segments.
+        A busy log gets long segments. So does one that is kept for an absent member, or it would have hundreds.
         """
         if not self._segments:
             return limits.FIRST_SEGMENT_BYTES
         length = min(self._segments[-1].length, limits.SEGMENT_BYTES)
-        if full_after < limits.SEGMENT_SECONDS:
+        if full_after < limits.SEGMENT_SECONDS or len(self._segments) > MANY_SEGMENTS:
             return min(2 * length, limits.SEGMENT_BYTES)
         return max(length // 2, limits.FIRST_SEGMENT_BYTES)
 

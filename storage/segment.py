@@ -25,9 +25,11 @@ This damage cannot be distinguished from a torn write:
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from operator import itemgetter
 from struct import Struct
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -41,6 +43,8 @@ SECTOR: Final = 512
 
 MARK: Final = 0xFF
 _HEAD: Final = Struct(">BIIQ")
+_INDEX: Final = itemgetter(1)
+"""Returns the index of an entry."""
 _CHECK: Final = Struct(">I")
 _SEQUENCE: Final = slice(9, 17)
 HEAD_BYTES: Final = _HEAD.size + _CHECK.size
@@ -263,7 +267,7 @@ class Replay:
                 self._entries.append((record[1], record[2], record[3]))
                 self.last_appended = max(self.last_appended, record[2])
             elif record[0] in SHORTER:
-                first, last = self.state.first, self.state.last
-                self._entries = [entry for entry in self._entries if first <= entry[1] <= last]
+                del self._entries[bisect_right(self._entries, self.state.last, key=_INDEX) :]
+                del self._entries[: bisect_left(self._entries, self.state.first, key=_INDEX)]
                 if record[0] == "reset":
                     self.last_appended = 0
