@@ -64,7 +64,7 @@ def _happen(cluster: Cluster, first: Served, third: Served, mark: Any) -> None:
     third.pause()
     applied = first.client.status()["applied_index"]
     eventually(lambda: first.client.status()["applied_index"] > applied + 2 * limits.LOG_KEEP_ENTRIES, SECONDS, "load")
-    mark("it is back, and gets a snapshot")
+    mark("it is back, and catches up")
     third.resume()
     eventually(cluster.settled_but_for_load, SECONDS, "it has caught up")
     _pass()

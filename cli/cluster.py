@@ -5,6 +5,7 @@ from __future__ import annotations
 import platform
 import sys
 from dataclasses import asdict
+from datetime import timedelta
 from functools import wraps
 from typing import Any
 
@@ -30,7 +31,7 @@ from raftcluster.cli.common import (
 )
 from raftcluster.cli.status_screen import listed_members, observers_line, watch_screen
 from raftcluster.internal.arguments import plain_name
-from raftcluster.status import MemberRow, NodeStatus
+from raftcluster.status import CopyRow, MemberRow, NodeStatus
 
 realm_option = click.option(
     "--realm",
@@ -243,6 +244,14 @@ def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:
     }
 
 
+def _copy_text(row: CopyRow) -> str:
+    """Return a line such as "receiving the tables from mx1: 120.0 of about 1,600.0 MB, 0:04:10 left"."""
+    direction = "to" if row["step"] == "sending" else "from"
+    total = "" if row["total_bytes"] is None else f" of about {row['total_bytes'] / 1e6:,.1f}"
+    left = "" if row["seconds_left"] is None else f", {timedelta(seconds=round(row['seconds_left']))} left"
+    return f"{row['step']} the tables {direction} {row['member']}: {row['bytes'] / 1e6:,.1f}{total} MB{left}"
+
+
 def _show_status(status: NodeStatus) -> None:
     """Print names instead of ids, and omit what only a bug report needs."""
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
@@ -259,6 +268,8 @@ def _show_status(status: NodeStatus) -> None:
         "warnings": "; ".join(status.get("warnings", ())),
         "failure": status["failure"],
     }
+    if copies := status.get("copies"):
+        facts["copy"] = "; ".join(map(_copy_text, copies))
     if note := status.get("two_hosts"):
         facts["two hosts"] = note
     mail_log = dict(status.get("maillog", {}))

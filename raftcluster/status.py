@@ -10,6 +10,7 @@ from raftcluster.codec import Value
 
 Role = Literal["leader", "voter", "learner", "observer"]
 Presence = Literal["up", "silent", "older", "unlinked"]
+CopyStep = Literal["sending", "receiving", "installing"]
 
 
 class MemberRow(TypedDict):
@@ -38,6 +39,21 @@ class AlarmRow(TypedDict):
     text: str
     remedy: str
     level: str
+
+
+class CopyRow(TypedDict):
+    """A copy of the tables that a node sends to a member, or gets from one."""
+
+    member: str
+    """This is the name of the member at the other end."""
+    step: CopyStep
+    """This is `sending` at the one end. At the other it is `receiving`, and then `installing`."""
+    bytes: int
+    """The step has handled this many bytes."""
+    total_bytes: int | None
+    """The copy has about this many bytes, or None if that is not known."""
+    seconds_left: float | None
+    """The step needs this much more time at its speed so far, or None if that is not known."""
 
 
 class ReplicaStatus(TypedDict):
@@ -209,6 +225,8 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """These are the names of the members that are preferred as the leader."""
     members: list[MemberRow]
     """This has a row for each member, as this node sees it."""
+    copies: NotRequired[list[CopyRow]]
+    """These copies of the tables are on their way from this node, or to it."""
 
 
 class Rates(TypedDict):

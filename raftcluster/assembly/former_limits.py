@@ -15,6 +15,8 @@ QUARANTINE_RELEASE: Final = defaults.RELEASE_ADDRESS
 QUARANTINE_STORE_BYTES: Final = defaults.QUARANTINE_BYTES
 QUARANTINE_MISSED_SECONDS: Final = 86_400.0
 """Nothing has this limit any more."""
+SNAPSHOT_BYTES_PER_SECOND: Final = 256 * limits.KIB
+"""Nothing has this limit any more."""
 
 _MOVED: Final = {
     "calls.protocol": "WORKER_MESSAGES",

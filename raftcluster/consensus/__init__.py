@@ -3,7 +3,8 @@
 Begin with `replica`, which is one node without threads, sockets or disks. `runtime` is the thread that drives it.
 `pysyncobj_adapter` wraps the Raft engine, `guard` makes that engine safe, and `leadership` replaces a bad leader.
 `rollback_detector` keeps out members whose disks were rolled back, and `table_comparer` finds members whose tables
-differ. `placement` keeps the leadership near a majority, or at a preferred host.
+differ. `placement` keeps the leadership near a majority, or at a preferred host. `retention` keeps the log for
+members that lack it, and `flow_control` sends it no faster than they take it.
 
 This is the contract between these modules, their users and the storage:
 

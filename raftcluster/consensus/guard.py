@@ -21,6 +21,7 @@ from raftcluster.consensus import voter_set
 from raftcluster.consensus.cluster_time import ClusterTime, Known
 from raftcluster.consensus.election import NEVER, Election
 from raftcluster.consensus.entry_fields import INDEX, TERM
+from raftcluster.consensus.flow_control import FlowControl
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.consensus.pysyncobj_adapter import Engine
@@ -135,6 +136,8 @@ class Guard:
         """While the disk is full, this node takes heartbeats but no entries, which bounds what waits in memory."""
         self.no_room_until = NEVER
         """Until this time the node asks for no entries that it lacks, because it has no room for a snapshot."""
+        self.is_fetching = False
+        """The replica sets this while it fetches a snapshot. Meanwhile this node asks for no entries that it lacks."""
         self.is_awaiting_snapshot = False
         """While this is set, the node takes heartbeats but no entries, and the replica fetches the leader's snapshot.
 
@@ -149,6 +152,8 @@ class Guard:
         """Holds the voter and the term of each vote that was counted in this node's last campaign."""
 
         # A follower uses the following fields.
+        self.leader_commit_index = 0
+        """The last append of a leader had this commit index, which may lie far beyond this node's log."""
         self._reply: _AppendReply | None = None
         """This is set only while the engine handles an append."""
         self._acknowledged_at: dict[str, float] = {}
@@ -159,6 +164,7 @@ class Guard:
         """At this time an acknowledgement last carried this node's clocks."""
 
         # A leader uses the following fields.
+        self._flow = FlowControl(engine, ports.now, timing.heartbeat)
         self._sequence: dict[str, int] = {}
         """Maps each peer to the sequence number of the last append for it. The numbers only rise, across terms."""
         self._barrier: dict[str, int] = {}
@@ -204,6 +210,11 @@ class Guard:
             assert "transmission" not in message, "an entry beyond APPEND_BYTES reached the engine"
             if peer in self._blocked:
                 return
+            if message.get("entries") and self._flow.is_paused(peer, message["prevLogIdx"]):
+                self._block(peer, message["prevLogIdx"] + 1)
+                if not self._flow.take_turn(peer):
+                    return
+                message = dict(message, entries=[])
             sequence = self._sequence.get(peer, 0) + 1
             self._sequence[peer] = sequence
             self._note_sent(peer, sequence)
@@ -213,6 +224,7 @@ class Guard:
                 # The offer names the log's second entry, because the first one may be a placeholder.
                 _, index, term = self._engine.journal[1]
                 message["offer"] = [index, term]
+                self._flow.on_offer(peer)
             elif self.is_on("withhold"):
                 message = self._without_removal(peer, message)
         elif kind == "next_node_idx":
@@ -236,7 +248,7 @@ class Guard:
         commit = self._engine.commit_index
         for position, (command, index, _) in enumerate(message["entries"]):
             if index > commit and voter_set.decode(command) == voter_set.VoterChange("rem", peer):
-                self._blocked[peer] = index  # The next round of appends tries this entry again.
+                self._block(peer, index)
                 return dict(message, entries=message["entries"][:position])
         return message
 
@@ -303,7 +315,7 @@ class Guard:
             failpoints.reach("append_entries.send.after")
             if not is_queued and message.get("entries"):
                 first_entry = message["entries"][0]
-                self._blocked[peer] = first_entry[INDEX]
+                self._block(peer, first_entry[INDEX])
 
     def _add_clocks(self, peer: str, acknowledgement: Message) -> None:
         """Add this node's clocks to the first acknowledgement of a term, and then to two per heartbeat at most."""
@@ -315,6 +327,12 @@ class Guard:
             known = self._clock.known()
             acknowledgement["wall"] = self._clock.wall()
             acknowledgement["time"] = None if known is None else list(known)
+
+    def _block(self, peer: str, index: int) -> None:
+        """End this round of appends for `peer`, and let the next one begin at `index`."""
+        self._blocked[peer] = index
+        # Otherwise the engine would go on to make messages of all the rest of its log.
+        self._engine.set_next_index(peer, self._engine.journal.last_index + 1)
 
     def on_appends_sent(self) -> None:
         """End a round of appends. The engine has no flow control, so it is told here what it must send again."""
@@ -408,6 +426,7 @@ class Guard:
             return None
         if message["term"] == engine.term and engine.leader not in (None, peer):
             raise FrameError(f"term {engine.term} has another leader", subject=peer)
+        self.leader_commit_index = message["commit_index"]
         time = message.get("time")
         fresh = message.get("fresh")
         is_late = time is not None and fresh is not None and time - fresh > 1000 * limits.LATE_SECONDS
@@ -438,12 +457,12 @@ class Guard:
         previous: Entry = (b"", previous_index, message["prevLogTerm"])
         last_index = previous_index + len(entries)
         commit = message["commit_index"]
-        # A full node does not ask for the entries that it lacks, or the leader would send them all again and again.
+        # A node does not ask for entries that it cannot use, or the leader would send them again and again.
         if journal.has_entry(previous_index, previous[TERM]):
-            needs_room = self.is_disk_full and bool(entries)
+            is_useless = self.is_disk_full and bool(entries)
         else:
-            needs_room = self.is_disk_full or self._now() < self.no_room_until
-        if self.is_awaiting_snapshot or needs_room:
+            is_useless = self.is_disk_full or self.is_fetching or self._now() < self.no_room_until
+        if self.is_awaiting_snapshot or is_useless:
             self._pass_heartbeat(peer, message, reply, engine.commit_index)
             return
         if not self.is_on("trim"):

@@ -1,4 +1,4 @@
-"""Watches for outages, which are times without a leader that commits.
+"""Watches for outages, which are times in which a node has no leader that commits, or is far behind that leader.
 
 The watch only reads the replica, and has no part in consensus.
 """
@@ -11,12 +11,39 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Outage
 
 
+class _Lag:
+    """Finds out whether a follower applies entries too late for its callers.
+
+    It notes the leader's commit index as a *mark*, sees how long this node takes to reach it, and notes the next one.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._mark = 0
+        self._marked_at = now
+        self._behind_since: float | None = None
+
+    def behind_since(self, replica: Replica, now: float) -> float | None:
+        """Return the time since which this node is behind, or None if it keeps up."""
+        applied = replica.engine.applied
+        committed = applied if replica.engine.is_leader else replica.guard.leader_commit_index
+        waited = now - self._marked_at
+        is_far = replica.is_fetching or committed - applied > limits.CATCH_UP_ENTRIES
+        if applied >= min(self._mark, committed):
+            if self._behind_since is not None and not is_far:
+                self._behind_since = self._marked_at if waited >= limits.OUTAGE_SECONDS else None
+            self._mark = committed
+            self._marked_at = now
+        elif self._behind_since is None and (is_far or waited > limits.CALL_SECONDS):
+            self._behind_since = self._marked_at
+        return self._behind_since
+
+
 class OutageWatch:
     """Tells whether this node is in an outage. The tick thread updates `current`, and any thread may read it."""
 
     def __init__(self, now: float) -> None:
         self.current: Outage | None = None
-        """This is the present outage, or None while a leader commits."""
+        """This is the present outage, or None while a leader commits and this node keeps up with it."""
         self.heard: set[str] = set()
         """These peers have sent a message during the outage. The runtime adds them.
 
@@ -28,10 +55,15 @@ class OutageWatch:
         self._committed_at = now
         """At this time the commit index last rose, or nothing was waiting to be committed."""
         self._commit_index = 0
+        self._lag = _Lag(now)
 
     def update(self, replica: Replica, now: float) -> None:
         """Begin, change or end the outage. Call this after `replica` has been given the messages that have arrived."""
         if self.current is None and now - self._led_at < limits.UPKEEP_SECONDS:
+            return
+        behind_since = self._lag.behind_since(replica, now)
+        if behind_since is not None:
+            self.current = Outage(behind_since, can_elect=False)
             return
         heard_at = now if replica.engine.is_leader else replica.guard.election.leader_heard_at
         # Hearing a leader is not enough: a voter with a full disk keeps its leader in office, but acknowledges nothing.

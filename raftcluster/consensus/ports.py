@@ -89,11 +89,15 @@ class Bounds:
     ring: int = limits.RING_RESULTS
     """The results of this many commands are kept, so that a repeated command is not applied twice."""
     keep_entries: int = limits.LOG_KEEP_ENTRIES
-    """The log keeps this many entries behind a checkpoint, for peers that were away for a moment."""
+    """The log keeps this many entries behind a checkpoint, even if no member is known to need them."""
     keep_bytes: int = limits.LOG_KEEP_BYTES
-    """The log keeps fewer entries behind a checkpoint if it would otherwise exceed this size."""
+    """The log keeps fewer of those entries if it would otherwise exceed this size."""
     compare_rows: int = limits.COMPARE_ROWS
     """Each round of the table comparer advances its pass through the tables by at most this many rows."""
+    hold_bytes: int = limits.LOG_HOLD_BYTES
+    """The log is kept for members that lack it until it takes this much memory."""
+    absent_seconds: float = limits.LOG_ABSENT_SECONDS
+    """The log is kept for an absent member for this long."""
 
 
 @dataclass(slots=True)

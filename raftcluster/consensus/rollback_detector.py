@@ -118,6 +118,7 @@ class RollbackDetector:
         """Pre-votes are ignored until this time, or until all voters are linked."""
         self._stop_at = float("-inf")
         """If this node is excluded, it fails at this time. Until then it tells its peers."""
+        replica.retention.can_send = self.can_send
         promised_index = max(self._saved_receipt.values(), default=0)
         if promised_index > replica.journal.last_index and "own_log" not in disabled:
             self.exclude(self._me, ROLLED_BACK)

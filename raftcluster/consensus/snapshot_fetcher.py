@@ -22,7 +22,8 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.consensus import snapshots
-from raftcluster.errors import RaftclusterError, StorageFull
+from raftcluster.consensus.copy_progress import CopyProgress
+from raftcluster.errors import StorageFull
 from raftcluster.internal import limits, malloc
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.storage.ports import TableStore
@@ -31,7 +32,7 @@ from raftcluster.transport.ports import MessageStream
 PAUSE_SECONDS: Final = 0.5
 """After a failure, or a look at a disk without room, the offers of this time are ignored."""
 ASK_AGAIN_SECONDS: Final = 3.0
-"""A node without room for a snapshot asks for one offer in this time, since the leader's whole log follows each."""
+"""A node without room for a snapshot asks for one offer in this time, since older leaders add their whole log."""
 NO_ROOM_SECONDS: Final = 600.0
 """A snapshot that has not fitted is tried again after this long, even if there is no more room."""
 
@@ -56,6 +57,8 @@ class SnapshotFetcher:
         self._post = post
         self._clock = clock
         self._failures = QuietLog(log, clock)
+        self.progress: CopyProgress | None = None
+        """This describes the snapshot that is on its way, if there is one."""
         self._paused_until = 0.0
         self.no_room_until = 0.0
         """Until this time the node should not make the leader repeat its offer."""
@@ -85,7 +88,7 @@ class SnapshotFetcher:
             free_bytes = shutil.disk_usage(self._spool.parent).free
             self._check_room(free_bytes)
             stream = self._open_stream(peer, "snapshot")
-        except (RaftclusterError, OSError) as error:
+        except Exception as error:  # noqa: BLE001 - This node applies nothing until `on_done` is called.
             self._fail(name, error, on_done)
             return
 
@@ -96,6 +99,7 @@ class SnapshotFetcher:
                 self._note_too_few(free_bytes)
 
         def on_fetched(is_installed: bool) -> None:
+            self.progress = None
             if is_installed:
                 self._too_few_until = 0.0
             else:
@@ -105,8 +109,9 @@ class SnapshotFetcher:
             self._post(partial(on_done, is_installed))
             self._post(malloc.trim)  # When this runs, the replaced data is no longer held in memory.
 
+        self.progress = CopyProgress(name, self._clock)
         with closing(stream):
-            snapshots.fetch(stream, self._spool, self._store, on_fetched, on_error=on_error)
+            snapshots.fetch(stream, self._spool, self._store, on_fetched, on_error=on_error, progress=self.progress)
 
     def _check_room(self, free_bytes: int) -> None:
         """Raise `StorageFull` if a snapshot is known not to fit into `free_bytes`."""

@@ -61,7 +61,7 @@ PlainProposal = tuple[str, Value, Completion, bytes | None, float]
 
 
 class Outage(NamedTuple):
-    """A period in which a node hears no leader that commits.
+    """A period in which a node hears no leader that commits, or is far behind that leader.
 
     The node keeps the same object until the outage ends, or until a majority is lost or returns.
     """
@@ -69,7 +69,7 @@ class Outage(NamedTuple):
     since: float
     """The `time.monotonic` at which a leader was last heard, or at which a majority has returned."""
     can_elect: bool
-    """True if the node is linked with a majority of the voters."""
+    """True if the node is linked with a majority of the voters, and an election would end the outage."""
 
 
 class Host(Protocol):

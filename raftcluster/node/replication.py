@@ -10,11 +10,13 @@ from random import Random
 from typing import Any, Final
 
 from raftcluster.consensus import messages, snapshots
+from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
+from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.membership.keystore import Keystore
@@ -26,6 +28,7 @@ from raftcluster.node import startup
 from raftcluster.node.arbiter import arbiter_hello
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.surroundings import Surroundings
+from raftcluster.status import CopyRow
 from raftcluster.storage.ports import Entry
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
@@ -85,6 +88,9 @@ class Replication:
         self._fetcher = SnapshotFetcher(
             self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
         )
+        self._sending: list[CopyProgress] = []
+        self._first_index = 0
+        """The log began here at the last checkpoint. Unlike the journal, this may be read by any thread."""
         self.replica = Replica(
             facts["node_id"],
             [facts["founder"]],
@@ -104,9 +110,9 @@ class Replication:
         )
         self.migrator = Migrator(machines, self.replica.applier, storage.tables)
         self._members_revision = -1
-        """The engine knows the observers of this revision of the cluster's tables."""
+        """The replica knows the members of this revision of the cluster's tables."""
         self._await_snapshot_after_rejoin()
-        self._follow_observers()
+        self._follow_members()
         self._on_checkpoint()
 
     def start(self, rollback_detector: RollbackDetector) -> None:
@@ -115,12 +121,38 @@ class Replication:
         self.runtime.start(self.replica, rollback_detector)
 
     def serve_snapshot(self, stream: Stream) -> None:
-        """Send the tables to a member, and keep the log entries that follow them until it has caught up."""
+        """Send the tables to a member. Runs on the stream's own thread."""
 
-        def on_begin(index: int) -> None:
-            self.runtime.post(partial(self.replica.holds.begin, stream.peer, index))
+        def note(index: int | None) -> None:
+            self.runtime.post(partial(self.replica.retention.on_snapshot, stream.peer, index))
 
-        snapshots.serve(self._storage.tables, self.mesh.label(stream.peer), stream, on_begin)
+        progress = CopyProgress(self.mesh.label(stream.peer))
+        self._sending.append(progress)
+        try:
+            tables = self._storage.tables
+            snapshots.serve(tables, stream, progress, on_begin=note, first_index=lambda: self._first_index)
+        except Exception:
+            note(None)
+            raise
+        finally:
+            self._sending.remove(progress)
+
+    def copies(self) -> list[CopyRow]:
+        """Describe the copies of the tables that this node sends or receives. Any thread may call this."""
+        copies = filter(None, [self._fetcher.progress, *self._sending])
+        return [row for each in copies if (row := each.row()) is not None]
+
+    def troubles(self) -> dict[str, str]:
+        """Return the alarm about members that cannot catch up, by its code. Runs on the tick thread."""
+        names = ", ".join(sorted(map(self.mesh.label, self.replica.retention.outrun_members())))
+        if not names:
+            return {}
+        text = (
+            f"changes arrive too fast for {names} to catch up: more than "
+            f"{self.replica.bounds.hold_bytes // limits.MIB} MiB of them have followed a copy of the tables, "
+            "so the copy begins again (give that host a faster line or disk, or wait for a quieter hour)"
+        )
+        return {"copy-outrun": text}
 
     def _make_mesh(self, facts: Mapping[str, Any], surroundings: Surroundings) -> Mesh:
         trust = self.keystore.trust()
@@ -152,13 +184,15 @@ class Replication:
             members = ClusterTables(self.replica.applier.tables("cluster")).members()
             self.replica.guard.is_awaiting_snapshot = self.replica.me not in members
 
-    def _follow_observers(self) -> None:
-        """Tell the engine which members are observers, if the cluster's tables have changed."""
+    def _follow_members(self) -> None:
+        """Tell the replica the members, and which of them are observers, if the cluster's tables have changed."""
         tables = ClusterTables(self.replica.applier.tables("cluster"))
         revision = tables.read_number("revision")
         if revision != self._members_revision:
             self._members_revision = revision
-            self.replica.engine.set_observers(each.node_id for each in tables.live_members() if each.role == "observer")
+            members = tables.live_members()
+            self.replica.retention.set_members(each.node_id for each in members)
+            self.replica.engine.set_observers(each.node_id for each in members if each.role == "observer")
 
     # ---- The replica calls these on the tick thread.
 
@@ -177,7 +211,7 @@ class Replication:
                 # again, and by a member that awaits a snapshot with its admission. A migration ends there, too.
                 self.replica.request_checkpoint(index)
         if "cluster" in machines:
-            self._follow_observers()
+            self._follow_members()
         self.runtime.notify_applied(entry, machines)
 
     def _on_checkpoint(self) -> None:
@@ -185,6 +219,7 @@ class Replication:
 
         `lifecycle.machine_set` explains the steps of a migration.
         """
+        self._first_index = self.replica.journal.first_index
         enabled = checkpoint_features(self._storage.tables)
         if any(map(is_migration, enabled)):
             self.replica.cut_beginning()

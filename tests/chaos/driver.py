@@ -20,6 +20,7 @@ from typing import Any
 
 import raftcluster
 from raftcluster import Node, Verdict
+from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import failpoints
@@ -79,7 +80,10 @@ class Driver:
 
     def open(self) -> str:
         """Open the node, without waiting for a leader; its id."""
-        self._node = node = Node.open(self._directory, product=PRODUCT, machines=OWN_MACHINES, ready_seconds=0)
+        bounds = Bounds(absent_seconds=3)  # A short absence is made up for by the log, and a longer one by a snapshot.
+        self._node = node = Node.open(
+            self._directory, product=PRODUCT, machines=OWN_MACHINES, ready_seconds=0, bounds=bounds
+        )
         for machine in MACHINES:
             node.on_apply(machine.name, self._applied)
         node._runtime.on_role(self._role)

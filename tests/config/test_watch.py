@@ -11,6 +11,7 @@ import pytest
 from raftcluster import Node
 from raftcluster.codec import Value
 from raftcluster.config.machine import ConfigVersion
+from raftcluster.consensus.ports import Bounds
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -34,7 +35,7 @@ def follow(node: Node, seen: list[ConfigVersion]) -> threading.Thread:
 
 
 def test_a_watch_resumes_after_a_restart_without_gaps(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(absent_seconds=0)) as cluster:
         seen: list[ConfigVersion] = []
         leader = cluster.leader()
         observer, writer = [number for number in cluster.nodes if number != leader]

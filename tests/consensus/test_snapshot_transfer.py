@@ -1,13 +1,19 @@
-"""A node that was away for longer than the log reaches gets the tables over a connection of its own."""
+"""A real node that was away catches up from the log, or else gets the tables over a connection of its own."""
 
 from __future__ import annotations
 
 import logging
+import re
+import threading
 from pathlib import Path
 
 import pytest
 
+from raftcluster.cli.cluster import _show_status
+from raftcluster.consensus import snapshots
+from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica
+from raftcluster.mail.greylist.decider import LEAST_SECONDS
 from tests.support.clusters import Cluster
 from tests.support.digests import digest
 from tests.support.helpers import eventually
@@ -18,7 +24,7 @@ ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 
 def test_a_node_that_slept_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with Cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         last = cluster.nodes[sleeper].status()["last_index"]
         cluster.stop(sleeper)
@@ -49,3 +55,72 @@ def test_a_node_that_slept_catches_up_from_a_snapshot(tmp_path: Path, caplog: py
             return all(each == found[0] for each in found)
 
         eventually(same, what="equal hashes of all tables at one index")
+
+
+def write(cluster: Cluster, count: int, value: str = "") -> None:
+    """Make `count` entries, and wait until the leader has cut its log behind them as far as it may."""
+    leader = cluster.nodes[cluster.leader()]
+    for number in range(count):
+        leader.config.set("filler", f"{number}{value}")
+    written = leader.status()["applied_index"]
+
+    def has_checkpoint() -> bool:
+        leader._runtime.call(Replica.checkpoint_now)
+        return leader.status()["checkpoint_index"] >= written
+
+    eventually(has_checkpoint)
+
+
+def test_a_leader_that_reboots_needs_no_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "raftcluster.node")
+    with Cluster(tmp_path, 3, bounds=Bounds(keep_entries=2)) as cluster:
+        write(cluster, 1)
+        absent = cluster.leader()
+        cluster.stop(absent)
+        write(cluster, 40)
+        caplog.clear()
+        cluster.start(absent)
+        eventually(cluster.settled)
+
+        def are_logs_short() -> bool:
+            write(cluster, 3)
+            return all(node.status()["log_entries"] < 40 for node in cluster.nodes.values())
+
+        eventually(are_logs_short)
+    assert "rows as of entry" not in caplog.text
+
+
+def test_a_slow_copy_is_shown_and_waited_for_by_no_check_and_an_alarm_says_when_it_is_outrun(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    line_is_free = threading.Event()
+    with Cluster(tmp_path, 3, bounds=Bounds(keep_entries=2, absent_seconds=0, hold_bytes=200_000)) as cluster:
+        absent = next(number for number in cluster.nodes if number != cluster.leader())
+        cluster.stop(absent)
+        last = cluster.nodes[cluster.leader()].status()["last_index"]
+
+        def are_logs_cut() -> bool:
+            write(cluster, 5)
+            return all(node._replication._first_index > last for node in cluster.nodes.values())
+
+        eventually(are_logs_cut)
+        monkeypatch.setattr(snapshots.failpoints, "reach", lambda at: at == "snapshot.send" and line_is_free.wait(60))
+        cluster.start(absent, ready_seconds=0)
+        receiver = cluster.nodes[absent]
+        (copy,) = eventually(lambda: [each for each in receiver.status()["copies"] if each["bytes"]])
+        (sender,) = (node for node in cluster.nodes.values() if node.name == copy["member"])
+        eventually(lambda: sender.status()["copies"][0]["bytes"])
+        for node, line in [(receiver, f"receiving the tables from {sender.name}"), (sender, "sending the tables to")]:
+            _show_status(node.status())
+            assert re.search(f"{line}.* MB, .* left", capsys.readouterr().out)
+
+        decider = receiver.greylist._decider
+        eventually(lambda: decider._cluster_seconds(decider.refresh_settings(), 2.0) == LEAST_SECONDS)
+
+        write(cluster, 30, "x" * 10_000)
+        assert receiver.name in eventually(lambda: sender.status()["alarms"].get("copy-outrun"))
+        line_is_free.set()
+        eventually(cluster.settled)
+        eventually(lambda: "copy-outrun" not in sender.status()["alarms"])
+        eventually(lambda: receiver._runtime.outage() is None)
+        eventually(lambda: sender.status()["copies"] == receiver.status()["copies"] == [])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import threading
-import time
 import tracemalloc
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,6 +17,7 @@ import pytest
 from raftcluster.codec import pack, unpack
 from raftcluster.config import limits as config_limits
 from raftcluster.consensus import snapshots
+from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.consensus.snapshot_fetcher import NO_ROOM_SECONDS, SnapshotFetcher
 from raftcluster.errors import FrameError, StorageFull, Unavailable
@@ -81,7 +81,7 @@ def test_rows_of_every_size_travel(stores: list[LmdbTableStore], tmp_path: Path,
     source, target = stores
     fill(source, 9, {b"%04d" % number: b"x" * size for number, size in enumerate(ROWS[name])})
     pipe = Pipe()
-    snapshots.serve(source, "n2", pipe)
+    snapshots.serve(source, pipe, CopyProgress("n2"))
     done: list[bool] = []
     snapshots.fetch(pipe, tmp_path / "spool", target, done.append)
     eventually(lambda: done == [True])
@@ -153,11 +153,10 @@ def refused(
     directory: Path,
     target: LmdbTableStore,
     log: pytest.LogCaptureFixture,
-    clock: Callable[[], float] = time.monotonic,
 ) -> str:
     """What is said of a fetch that would never end."""
     done: list[bool] = []
-    snapshots.fetch(Endless(piece), directory / "spool", target, done.append, clock=clock)
+    snapshots.fetch(Endless(piece), directory / "spool", target, done.append)
     assert done == [False] and not (directory / "spool").exists()
     return log.messages[-1]
 
@@ -169,24 +168,56 @@ def test_a_member_that_feeds_bytes_for_ever_meets_a_bound(
     assert "does not end" in refused(bytes(limits.SNAPSHOT_CHUNK_BYTES), tmp_path, stores[1], caplog)
 
 
-def test_a_member_that_feeds_one_byte_now_and_then_is_too_slow(
-    stores: list[LmdbTableStore], tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    seconds = iter(range(0, 10**6, 25))
-    told = refused(b"x", tmp_path, stores[1], caplog, clock=lambda: float(next(seconds)))
-    assert "too slow" in told and next(seconds) < 10 * limits.FRAME_SECONDS
+class SlowPipe(Pipe):
+    """Carries 10 kB a second by its own clock, and notes the copy's progress before each frame."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.now = 0.0
+        self.progress = CopyProgress("mx2", lambda: self.now)
+        self.seen = []
+
+    def carry(self, value: Any) -> Any:
+        self.seen.append((self.now, self.progress.row()))
+        seconds = len(pack(value)) / 10_000
+        assert seconds < limits.FRAME_SECONDS
+        self.now += seconds
+        return value
+
+    def send(self, value: Any) -> None:
+        super().send(self.carry(value))
+
+    def receive(self, timeout: float) -> Any:
+        return self.carry(super().receive(timeout))
 
 
-def test_a_member_that_takes_a_piece_now_and_then_is_too_slow(stores: list[LmdbTableStore]) -> None:
-    """A member that took each piece just in time used to be able to keep a snapshot open for hours.
+def test_a_slow_copy_goes_on_and_both_ends_know_the_time_left(stores: list[LmdbTableStore], tmp_path: Path) -> None:
+    source, target = stores
+    fill(source, 7, {b"%016d" % number: bytes(100 + number % 40) for number in range(20_000)})
+    pipe = SlowPipe()
+    done: list[bool] = []
+    steps = {
+        "sending": lambda: snapshots.serve(source, pipe, pipe.progress),
+        "receiving": lambda: snapshots.fetch(pipe, tmp_path / "spool", target, done.append, progress=pipe.progress),
+    }
+    for step, run in steps.items():
+        pipe.seen.clear()
+        run()
+        half_way_at, row = pipe.seen[len(pipe.seen) // 2]
+        assert row["step"] == step
+        assert row["bytes"] / row["total_bytes"] == pytest.approx(0.5, abs=0.05)
+        assert row["seconds_left"] == pytest.approx(pipe.now - half_way_at, rel=0.05)
+    eventually(lambda: done == [True])
+    assert hashes(target) == hashes(source)
 
-    LMDB cannot reuse the pages that an open transaction reads, so the tables grew all that time.
-    """
+
+def test_a_copy_ends_when_the_log_has_lost_what_follows_it(stores: list[LmdbTableStore]) -> None:
+    """LMDB cannot reuse the pages that an open transaction reads, so the tables grow while a copy lasts."""
     fill(stores[0], 7, {bytes([n]): bytes(config_limits.CONFIG_INLINE_BYTES) for n in range(200)})
     pipe = Pipe()
-    with pytest.raises(Unavailable, match="too slow"):
-        snapshots.serve(stores[0], "n2", pipe, clock=lambda: 25.0 * pipe.queue.qsize())
-    assert 25 * pipe.queue.qsize() < 10 * limits.FRAME_SECONDS
+    with pytest.raises(Unavailable, match="outrun"):
+        snapshots.serve(stores[0], pipe, CopyProgress("n2"), first_index=pipe.queue.qsize)
+    assert pipe.queue.qsize() == 8
 
 
 def test_a_snapshot_never_takes_the_last_of_the_disk(
@@ -245,7 +276,7 @@ def test_two_fetches_do_not_write_over_each_other(stores: list[LmdbTableStore], 
     source, target = stores
     fill(source, 9, {b"%04d" % number: b"x" * config_limits.CONFIG_INLINE_BYTES for number in range(40)})
     whole = Pipe()
-    snapshots.serve(source, "n2", whole)
+    snapshots.serve(source, whole, CopyProgress("n2"))
     values = [whole.queue.get() for _ in range(whole.queue.qsize())]
     slow, done = Pipe(), list[bool]()
     slow.queue.put(values[0])
@@ -289,7 +320,7 @@ class Receiver:
     def open(self, peer: str, kind: str) -> Pipe:
         self.streams += 1
         pipe = Pipe()
-        snapshots.serve(self.source, peer, pipe)
+        snapshots.serve(self.source, pipe, CopyProgress(peer))
         return pipe
 
     def offer_for(self, seconds: float) -> bool:

@@ -164,7 +164,10 @@ def test_a_node_that_missed_the_migration_needs_it(
     tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """So does one that missed a feature, which it learns of only from a peer's entries or snapshot."""
-    new: dict[str, Any] = {"features": ["test.new"], "bounds": Bounds(keep_entries=0) if by_snapshot else None}
+    new: dict[str, Any] = {
+        "features": ["test.new"],
+        "bounds": Bounds(keep_entries=0, absent_seconds=0) if by_snapshot else None,
+    }
     with Cluster(tmp_path, 3, lambda: BEFORE) as cluster:
         last = restart(cluster, 2, DURING, **new)
         eventually(lambda: any(each.name == "test.new" for each in last.members.features()), SECONDS)

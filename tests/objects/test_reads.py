@@ -51,7 +51,9 @@ def pause():
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster(3, Pair, mail=False, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4)) as running:
+    with Cluster(
+        3, Pair, mail=False, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4, absent_seconds=0)
+    ) as running:
         Pair(running[0], deadline=PATIENT).step()
         yield running
 

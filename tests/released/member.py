@@ -69,7 +69,8 @@ class Member:
         """By default the log is so short that a member that was away needs a snapshot."""
         modules = [vars(module) for name, module in sys.modules.items() if name.startswith("raftcluster.")]
         kind = next(names["Bounds"] for names in modules if "Bounds" in names)  # Each version has its own place for it.
-        bounds = kind(checkpoint_keys=20, keep_entries=keep_entries)
+        not_for_absent = {"absent_seconds": 0} if hasattr(kind, "absent_seconds") else {}
+        bounds = kind(checkpoint_keys=20, keep_entries=keep_entries, **not_for_absent)
         self.node = Node.open(self.path, ready_seconds=SECONDS, bounds=bounds, machines=self.machines, **self.settings)
         if self.settings:
             self.workers = raftcluster.WorkerServer(self.node, self.path.with_suffix(".sock"))

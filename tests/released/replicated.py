@@ -62,6 +62,7 @@ MODULES = (
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
 ON_STREAMS = {
+    "stream field size": "ignores it, and shows no progress of the snapshot",
     "stream field trial": "ignores it, and joins without a trial of addresses",
     "stream field reached": "never gets it: it is sent in answer to `trial`",
     "stream field addresses": "never gets it: it is sent in answer to `reached`",

@@ -87,6 +87,11 @@ class Faults:
         self._world.after(2.0 if self._options.lasting else 1.0, self._next)
         if self._options.wall_jumps:
             self._jump()
+        if self._options.copy_seconds:
+            absent = self._processes[self._world.random.choice(self._names)]
+            self._world.after(10.0, absent.crash)
+            for share in (0.25, 0.5, 0.75):
+                self._world.after(self._options.seconds + share * self._options.copy_seconds, self._transfer)
 
     def _next(self) -> None:
         if not self._over:

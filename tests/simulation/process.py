@@ -160,6 +160,9 @@ class Process:
             return
         if self._wiped:
             self.checker.violate("empty disk", f"{self.name} takes part again under its old id")
+        if self.options.copy_seconds:  # Other runs keep the log for no member, so that they have many snapshots.
+            self.replica.retention.set_members(self.founders)
+            self.replica.retention.can_send = lambda peer, kind: True
         if self.resident is not None:
             self.resident.started()
         if self.make_planned_stop is not None:
@@ -375,7 +378,8 @@ class Process:
                     if self.options.strikes and world.chance(0.2):
                         self.strike()
 
-            world.after(random.uniform(0.005, 0.05 if self.network.healing else 1.0), arrive)
+            seconds = random.uniform(0.005, 0.05 if self.network.healing else 1.0)
+            world.after(seconds + self.options.copy_seconds, arrive)
 
         world.after(random.uniform(0.005, 0.05 if self.network.healing else 0.5), begin)
 

@@ -79,6 +79,8 @@ class Options:
     """Within this all must be well after the trouble."""
     heals_under_load: bool = False
     """Whether the load goes on after the trouble until all members have caught up. With an odd seed it always does."""
+    copy_seconds: float = 0.0
+    """A snapshot takes this much longer to arrive. If it is set, one member is away until the healing."""
     disks_heal: bool = True
     """Whether disks are fast in the end."""
     reconnect: float = 0.3
@@ -356,6 +358,31 @@ def _quiet(random: Random) -> Options:
     return replace(options, timing=timing, bounds=bounds, faults=faults, operations_per_second=8.0, seconds=6.0)
 
 
+def _slow_copy(random: Random) -> Options:
+    """A member returns under load, a copy of the tables takes minutes, and the leader changes before and meanwhile.
+
+    If the log was kept for the member, the healing is too short for a copy. Otherwise it is too short for two.
+    """
+    copy_seconds = random.uniform(130, 240)
+    is_log_kept = random.random() < 0.5
+    return Options(
+        voters=3,
+        faults=("transfer", "transfer", "reset"),
+        faults_per_second=1 / 20,
+        operations_per_second=1.0,
+        seconds=70.0,
+        copy_seconds=copy_seconds,
+        heals_under_load=True,
+        healed=60.0 if is_log_kept else 60.0 + copy_seconds,
+        disks=("fast",),
+        stretch=10.0,
+        sweep=60.0,
+        compare=60.0,
+        timing=Timing(heartbeat=0.5, election_min=3.0, election_max=6.0, check_quorum=6.0, quiet_checkpoint=0.0),
+        bounds=Bounds(keep_entries=2, absent_seconds=limits.LOG_ABSENT_SECONDS if is_log_kept else 20.0),
+    )
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -381,6 +408,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "objects": _objects,
     "batches": _batches,
     "quiet": _quiet,
+    "slow_copy": _slow_copy,
 }
 
 

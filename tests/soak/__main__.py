@@ -37,7 +37,7 @@ from tests.soak import growth
 from tests.soak.load import SETTINGS, Load, ask_one_by_one
 from tests.soak.virtual import virtual
 from tests.support.helpers import eventually
-from tests.support.served import Cluster, Served, retried
+from tests.support.served import Cluster, Served, program, retried
 
 NODES = 3
 ROTATIONS = 12
@@ -53,6 +53,13 @@ UNDER_WAY = 50
 """Entries that a node may still have got between its last word and its stop."""
 SETTLE_SECONDS = 120.0
 SNAPSHOT_SENT = " rows as of entry "
+
+
+class Forgetful(Served):
+    """A node that keeps no log for absent members, so that a short pause of one leads to a snapshot."""
+
+    def command(self) -> list[str]:
+        return [*program(LOG_ABSENT_SECONDS=0), *super().command()[4:]]
 
 
 class Soak:
@@ -186,7 +193,7 @@ def warm(cluster: Cluster) -> None:
 
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
     """One run, told; True when all is well."""
-    with Cluster(directory, NODES, lab=True) as cluster:
+    with Cluster(directory, NODES, Forgetful, lab=True) as cluster:
         while len(cluster.nodes) < NODES:
             cluster.grow()
         retried(lambda: cluster.nodes[0].client.greylist.configure(SETTINGS), "the settings")

@@ -36,13 +36,15 @@ PREPARED = (
 """What a process runs whose start shall not be measured: the command, once it is told to go on."""
 
 
-def program(script: Path | None = None) -> list[str]:
+def program(script: Path | None = None, **other_limits: float) -> list[str]:
     """The first four words of a command line that runs `script`, or `raftcluster`.
 
-    Calls without a deadline wait as long there as in this process: see `real_nodes.waits_long`.
+    Calls without a deadline wait as long there as in this process: see `real_nodes.waits_long`. `other_limits`
+    replace further values in `raftcluster.internal.limits`.
     """
     run = f"run_path({str(script)!r}" if script else "run_module('raftcluster.cli'"
     prelude = f"import runpy; from raftcluster.internal import limits; limits.CALL_SECONDS = {limits.CALL_SECONDS}"
+    prelude += "".join(f"; limits.{name} = {value}" for name, value in other_limits.items())
     return [sys.executable, "-P", "-c", f"{prelude}; runpy.{run}, run_name='__main__')"]
 
 

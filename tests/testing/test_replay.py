@@ -98,7 +98,7 @@ def test_each_command_that_would_split_real_hosts_is_named() -> None:
 
 def test_correct_machines_pass_across_faults_snapshots_and_a_migration(processes: list[Any]) -> None:
     ticks = Ticks(("a", 1))
-    short_log = Bounds(checkpoint_keys=10, keep_entries=2)
+    short_log = Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0)
     with closing(Cluster(3, Careful, ticks, mail=False, bounds=short_log)) as cluster:
 
         def use(careful: Careful) -> None:

@@ -30,7 +30,7 @@ PASSING = ("unavailable", "outcome-unknown", "generation-under-way")
 REPEATED = 20
 """Checks of a node and a round that are asked again although they were acknowledged."""
 SMALL = {
-    "bounds": {"keep_entries": 8},
+    "bounds": {"keep_entries": 8, "absent_seconds": 0},
     "timing": {"checkpoint": 0.1, "quiet_checkpoint": 0.3},
     "limits": {"FIRST_SEGMENT_BYTES": 2_048, "SEGMENT_BYTES": 16_384},
 }

@@ -1,0 +1,55 @@
+"""Measures how far the copies of the tables have got that a node sends or receives."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from raftcluster.status import CopyRow, CopyStep
+
+
+class _Step(NamedTuple):
+    name: CopyStep
+    began_at: float
+    done_bytes: int
+    total_bytes: int | None
+
+
+class CopyProgress:
+    """Describes one copy. The thread that does the work updates it, and any thread may read it."""
+
+    def __init__(self, member: str, clock: Callable[[], float] = time.monotonic) -> None:
+        """`member` is the name of the member at the other end."""
+        self.member = member
+        self._clock = clock
+        self._step: _Step | None = None
+
+    def begin(self, step: CopyStep, total_bytes: int | None) -> None:
+        """Begin the next step. `total_bytes` may be an estimate, or None if there is none."""
+        self._step = _Step(step, self._clock(), 0, total_bytes)
+
+    def advance(self, done_bytes: int) -> None:
+        """Note that the present step has handled `done_bytes` so far."""
+        assert self._step is not None
+        self._step = self._step._replace(done_bytes=done_bytes)
+
+    def row(self) -> CopyRow | None:
+        """Return the copy's row for the status, or None if it has not begun."""
+        step = self._step
+        if step is None:
+            return None
+        total_bytes = step.total_bytes
+        if total_bytes is not None and total_bytes < step.done_bytes:
+            total_bytes = None  # The estimate has proved too low.
+        seconds_left = None
+        if total_bytes is not None and step.done_bytes:
+            seconds_per_byte = (self._clock() - step.began_at) / step.done_bytes
+            seconds_left = (total_bytes - step.done_bytes) * seconds_per_byte
+        return {
+            "member": self.member,
+            "step": step.name,
+            "bytes": step.done_bytes,
+            "total_bytes": total_bytes,
+            "seconds_left": seconds_left,
+        }

@@ -1,0 +1,122 @@
+"""The log is kept for a member that lacks it, within its bounds, and is sent no faster than the member takes it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from raftcluster.consensus.retention import ENTRY_OVERHEAD_BYTES, Retention
+from raftcluster.internal import limits
+from tests.simulation.lab import GuardedLab
+from tests.simulation.simulation import simulate
+
+TWO = ["n1", "n2"]
+THREE = [*TWO, "n3"]
+
+
+def commit(lab, count, members=TWO):
+    for _ in range(count):
+        lab.command("n1")
+        lab.flow(members, rounds=2)
+        for member in members:
+            lab.compact(member)
+
+
+def without_n3(*, is_released=False, **bounds):
+    """Return a cluster that n1 leads, and in which n3 has missed 30 entries. A released n3 tells no position."""
+    lab = GuardedLab(THREE, keep_entries=2)
+    for name, node in lab.nodes.items():
+        node.bounds = replace(node.bounds, **bounds)
+        node.retention.set_members(THREE)
+        node.retention.can_send = lambda peer, kind, me=name: not (is_released and "n3" in (me, peer))
+    lab.elect("n1", ["n2"])
+    commit(lab, 20, THREE)
+    assert all(len(node.journal) < 10 for node in lab.nodes.values())
+    for member in TWO:
+        lab.unlink(member, "n3")
+    commit(lab, 30)
+    return lab
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
+def test_whichever_voter_leads_has_what_a_returning_member_lacks(leader, voter, is_released):
+    lab = without_n3(is_released=is_released)
+    lab.nodes["n1"].leadership.transfer(leader)
+    lab.flow(TWO)
+    assert lab.is_leader(leader)
+    lab.link(leader, "n3")
+    lab.flow(THREE)
+    assert lab.fetches == []
+    assert lab.history("n3") == lab.history(voter)
+
+
+def test_the_log_stays_within_its_bound_and_is_given_up_when_it_is_of_no_use():
+    lab = without_n3(hold_bytes=4_000)
+    leader = lab.nodes["n1"]
+    assert 3_500 < leader.journal.bytes + ENTRY_OVERHEAD_BYTES * len(leader.journal) <= 4_000
+    lab.clock.now += limits.LOG_HOLD_SECONDS
+    leader.retention.cut(leader.bounds)
+    assert len(leader.journal) < 10
+    assert leader.retention.outrun_members() == []
+
+
+@pytest.mark.parametrize("cause", ["removed", "long gone", "this node is an observer"])
+def test_nothing_is_kept_that_no_member_will_ask_for(cause):
+    lab = without_n3()
+    node = lab.nodes["n2"]
+    assert len(node.journal) > 30
+    if cause == "removed":
+        node.retention.set_members(TWO)
+    elif cause == "long gone":
+        lab.clock.now += limits.LOG_ABSENT_SECONDS
+    else:
+        node.journal.rebase(node.journal.base_index, ["n1", "n3"])
+        node.engine.set_observers(["n2"])
+    node.retention.cut(node.bounds)
+    assert len(node.journal) < 10
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_member_is_sent_no_entries_beside_its_copy_and_needs_no_second_one(is_released):
+    lab = without_n3(is_released=is_released, absent_seconds=0)
+    lab.link("n1", "n3")
+    lab.flow(THREE)
+    assert lab.fetches.pop() == ("n3", "n1")
+    copy = lab.nodes["n1"].store.snapshot()
+    for _ in range(20):
+        commit(lab, 1)
+        for message in lab.take("n1", "n3"):
+            assert not message.get("entries")
+            lab.deliver("n1", "n3", message)
+        lab.give("n3", "n1")
+    lab.nodes["n3"].store.install(copy.index, copy.anchor, copy.chunks, lab.nodes["n3"].on_snapshot_done)
+    lab.settle("n3")
+    lab.flow(THREE)
+    assert lab.fetches == []
+    assert lab.history("n3") == lab.history("n1")
+
+
+def test_a_returning_member_is_sent_the_log_only_as_it_acknowledges_it(monkeypatch):
+    monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
+    monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 8)
+    lab = without_n3()
+    lab.link("n1", "n3")
+    for _ in range(3):
+        lab.beat("n1")
+    assert sum(len(message.get("entries", ())) for message in lab.take("n1", "n3")) == 8
+    lab.flow(THREE, rounds=12)  # The messages that were taken are lost.
+    assert lab.history("n3") == lab.history("n1")
+
+
+@pytest.mark.parametrize("profile", ["static", "snapshot", "adversarial", "membership_snapshot", "full_disk"])
+def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, monkeypatch):
+    monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
+    monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 4)
+    assert simulate(profile, 1).violations == []
+
+
+def test_the_simulation_finds_a_log_that_is_not_kept(monkeypatch):
+    monkeypatch.setattr(Retention, "set_members", lambda retention, members: None)
+    assert "of steady load" in simulate("slow_copy", 0).violations[0]
