@@ -18,7 +18,7 @@ NEW_COMMANDS = [("visits", "set", 7), ("blocked", "update", ["b", "c"]), ("block
 
 def launch(node: Process, version: Path) -> None:
     node.launch(version)
-    node.do("equip", free_ports(1)[0])
+    node.do("equip", free_ports(1)[0], node.release)
     node.do("add_own_names")
 
 

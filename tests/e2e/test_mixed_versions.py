@@ -51,6 +51,8 @@ class Process:
         self.path, self.name, self.port = path, path.name, port
         self.postfix: SmtpServer | None = None
         """The receiver of released mail. With one, the member also has objects, shared tables and a quarantine."""
+        self.release = SINCE_0_2[0]
+        """Its objects are those of a program for this release."""
         self.verdicts: list[str] = []
         self.children: list[Child] = []
         self.versions: dict[Child, Path] = {}
@@ -63,7 +65,7 @@ class Process:
         self.versions[self.children[-1]] = version
         assert self.do("source") == str(version)
         if self.postfix:
-            self.do("equip", self.postfix.port)
+            self.do("equip", self.postfix.port, self.release)
 
     def ask(self, *call: Any) -> Any:
         """The answer; the call is repeated while the cluster does not decide in time."""
@@ -209,6 +211,7 @@ def test_a_released_cluster_is_upgraded_node_by_node(
     features = replicated.features(release)
     for node in nodes:
         node.postfix = postfix if release in SINCE_0_2 else None
+        node.release = release
     mx1, mx2, mx3 = nodes
     mx1.launch(released)
     mx1.do("init")

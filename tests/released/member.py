@@ -36,14 +36,18 @@ class Member:
     def source(self) -> str:
         return str(Path(raftcluster.__file__).parent.parent)
 
-    def equip(self, release_port: int) -> None:
-        """Have `join` and `open` add objects, shared tables, a quarantine and a worker socket. It needs release 0.2."""
+    def equip(self, release_port: int, release: str) -> None:
+        """Have `join` and `open` add objects, shared tables, a quarantine and a worker socket.
+
+        It needs release 0.2. The objects are those of a program for `release`.
+        """
         from tests.released import objects
         from tests.support.helpers import free_ports
 
         shared = self.path.with_suffix(".shared")
         shared.mkdir(exist_ok=True)
-        self.machines = objects.machines()
+        self.modules = objects.modules(release)
+        self.machines = objects.machines(release)
         self.settings = {
             "files": shared,
             "quarantine": ("127.0.0.1", free_ports(1)[0]),
@@ -153,19 +157,32 @@ class Member:
             host = {"client": f"198.18.{n}.1", "client_name": f"out-{n}.postbote.example"}
             verdict = greylist.check(sender=f"{mark}@shop.example", **MAIL | host)
         assert verdict.reason == "early", "the second host of a pool goes on with the wait"
+        if "raftcluster.observers" in features:
+            self._use_features_of_0_3(mark)
+
+    def _use_features_of_0_3(self, mark: str) -> None:
+        members = self.node.members
+        members.prefer([each.name for each in members.list()])  # All are preferred, so the lead stays where it is.
+        members.invite(mark, observer=True)
+        for each in self.node.tokens.list():
+            if each.name == mark:
+                self.node.tokens.revoke(each.token_id)
+        quarantine = self.node.quarantine
+        quarantine.configure({"retention": quarantine.settings().retention + 1})
+        held = self.hold(mark)
+        assert mark.encode() in quarantine.export(held)
+        quarantine.discard_many([held])
 
     def fill_objects(self, mark: str) -> None:
-        from tests.released import objects
-
         with raftcluster.once(mark.encode().ljust(16)):
-            objects.fill(self.node, mark)
+            for module in self.modules:
+                module.fill(self.node, mark)
 
     def check_objects(self, mark: str, socket: str) -> None:
         """Check them as a worker of the node that has this socket, which may be of another version."""
-        from tests.released import objects
-
         with raftcluster.Worker(socket, timeout=SECONDS) as worker:
-            objects.check(worker, mark)
+            for module in self.modules:
+                module.check(worker, mark)
 
     def call_object(self, socket: str, name: str, method: str, *arguments: Any) -> Any:
         """Call a method of the object `name`, as a worker of the node that has this socket."""

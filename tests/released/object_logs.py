@@ -1,7 +1,7 @@
 """Recorder of the logs of replicated objects, with the results and tables that a release makes of them.
 
 `record` runs it under that release. The commands are those that handles and the node itself send while every command of
-`objects` is called. Each object gets a second log, which has nonsense before each command.
+`objects` and `later_objects` is called. Each object gets a second log, which has nonsense before each command.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import logging
 import lzma
 import sys
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -19,9 +20,11 @@ import pytest
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
 from raftcluster.testing import Cluster
-from tests.released import objects
+from tests.released import later_objects, objects
+from tests.released.later_objects import DAYS, Holidays, Letters, Stock
 from tests.released.objects import ENTRY, Blocked, Jobs, Ledger, Sent, Users, Visits, rejection
 from tests.released.recorder import PAUSES_MS, SEED, Commands, spoilt, to_log, with_features
+from tests.released.releases import RELEASES
 from tests.released.replay import replay
 from tests.support.program import all_machines
 
@@ -29,9 +32,9 @@ NONSENSE = 6
 """The number of spoilt copies of each command."""
 
 
-def with_objects() -> list[Any]:
-    """Return the built-in state machines and the objects."""
-    return [*all_machines(), *objects.machines()]
+def with_objects(release: str) -> list[Any]:
+    """Return the built-in state machines and the objects of a program for this release."""
+    return [*all_machines(), *objects.machines(release)]
 
 
 def _call_every_command(node: Node) -> None:
@@ -78,19 +81,53 @@ def _call_every_command(node: Node) -> None:
     users.set("emil", ENTRY, ttl=5)
 
 
+def _call_every_later_command(node: Node) -> None:
+    later_objects.fill(node, "anna")
+    later_objects.check(node, "anna")
+
+    Holidays(node).update([("bert", DAYS[0])], ttl=5)
+    rejection(Holidays(node).remove, ("anna", DAYS[0]))
+    for _ in range(2):
+        rejection(Holidays(node).pop)
+
+    batch = Stock(node).add.batch()
+    batch.add()
+    for amount in (2**63 - 1, 2**63 - 1, -1):
+        batch.add(amount, key="large")
+    batch.call()
+
+    letters = Letters(node)
+    for wrong in ({"delay": -1}, {"max_attempts": 0}, {"bound": 0}):
+        rejection(letters.schedule, "refused", **wrong)
+    number = letters.schedule("twice", max_attempts=2, priority=-1)
+    for attempt, end in enumerate((letters.give_back, letters.fail, letters.fail), 1):
+        letters.retry(number)
+        letters.take(lifetime=60)
+        for _ in range(2):
+            end(number, attempt)
+    for _ in range(2):
+        letters.discard(number)
+    letters.clear()
+    letters.schedule("its taker dies", max_attempts=1)
+    letters.take(lifetime=5)
+    letters.schedule("soon", delay=5)
+
+
 def _applied() -> dict[str, Commands]:
     """Return the commands that each object applies in a real node."""
     found: dict[str, Commands] = {}
+    classes = (*objects.CLASSES, *later_objects.CLASSES)
     with pytest.MonkeyPatch.context() as patch:
-        for kind in objects.CLASSES:
+        for kind in classes:
 
             def apply(self: Any, command: Any, tables: Any, time: int, real: Any = kind.apply) -> Any:
                 found.setdefault(self.name, []).append((time, unpack(pack(command))))
                 return real(self, command, tables, time)
 
             patch.setattr(kind, "apply", apply)
-        with Cluster(1, *objects.CLASSES) as cluster:
+        with Cluster(1, *classes) as cluster:
             _call_every_command(cluster[0])
+            _call_every_later_command(cluster[0])
     return found
 
 
@@ -123,7 +160,7 @@ def record(file: Path) -> None:
     recordings = []
     for name, commands in sorted(_applied().items()):
         for variant in (_repeated(commands), _with_nonsense(commands, random)):
-            recordings.append(replay(with_objects, *with_features(to_log(name, variant))))
+            recordings.append(replay(partial(with_objects, RELEASES[-1]), *with_features(to_log(name, variant))))
     file.write_bytes(lzma.compress(pack(recordings)))
 
 

@@ -1,7 +1,7 @@
 """A program's replicated objects: a class of its own, and one of each ready-made kind.
 
 Releases from 0.2 on run this file, too. Their logs and directories hold the names and types of these classes, so
-these never change. New classes may be added.
+these never change. `later_objects` has the classes that need release 0.3.
 """
 
 from __future__ import annotations
@@ -10,11 +10,14 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from importlib import import_module
+from types import ModuleType
 from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 from raftcluster import Rejected
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set, Table, command, read
+from tests.released.releases import SINCE_0_3
 
 YEAR = 365 * 86_400.0
 
@@ -122,9 +125,15 @@ class Sent(RateLimit, name="sent"): ...
 CLASSES = (Ledger, Users, Blocked, Visits, Jobs, Sent)
 
 
-def machines() -> list[Any]:
-    """Return the state machines with which a node is opened."""
-    return [kind() for kind in CLASSES]
+def modules(release: str) -> list[ModuleType]:
+    """Return the modules of objects that a program for this release has. Each has `CLASSES`, `fill` and `check`."""
+    names = ("objects", "later_objects") if release in SINCE_0_3 else ("objects",)
+    return [import_module(f"tests.released.{name}") for name in names]
+
+
+def machines(release: str) -> list[Any]:
+    """Return the state machines with which a program for this release opens a node."""
+    return [kind() for module in modules(release) for kind in module.CLASSES]
 
 
 def fill(host: Any, user: str) -> None:

@@ -14,11 +14,14 @@ RELEASES = (
     "920e69e",
     "5124d0b",
     "09acf42",
+    "accac3a",
 )
 """Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
 BEFORE_0_2 = RELEASES[:2]
 SINCE_0_2 = RELEASES[2:]
 """The releases that have replicated objects, shared tables and held mail."""
+SINCE_0_3 = RELEASES[3:]
+"""The releases that have `later_objects`, observers, and backups with held mail."""
 
 
 def recorded_file(release: str, name: str) -> Path:

@@ -13,7 +13,7 @@ from itertools import product
 from random import Random
 from typing import Any
 
-from raftcluster.codec import pack
+from raftcluster.codec import pack, unpack
 from raftcluster.config import limits as config_limits
 from raftcluster.config import machine as config_machine
 from raftcluster.internal import limits
@@ -21,9 +21,12 @@ from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 from raftcluster.mail.greylist.machine.settings import NAMES
+from raftcluster.mail.quarantine.machine import BATCH_MESSAGES
 from raftcluster.notifications import machine as notifications_machine
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.fuzz.surfaces.lists import PATTERNS
+from tests.support.cluster_log import Log
+from tests.support.cluster_log import key as public_key
 
 Entries = Iterator[list[Any]]
 ORIGIN = ("anna", "mx1", "mx1")
@@ -160,6 +163,70 @@ def lists_files() -> Entries:
         yield [["add", [["allow", kind, each, "", None]], *ORIGIN, False] for each in wide]
 
 
-SCENARIOS = (cluster, config, greylist, lists, notifications)
-OF_ADDITIONS = (cluster_renaming, greylist_settings, greylist_aliases, lists_files)
+def _two_voters() -> Log:
+    """Return the log of a cluster whose second member has joined and votes."""
+    log = Log()
+    log.apply(*GENESIS)
+    log.apply("invite", "t2", b"k" * 32, "mx2.example.org", 3_600, [])
+    joiner = ["id-2", "mx2.example.org", "192.0.2.2", 9777, "mta/1", 1, "standalone", "t2", b"h" * 32, b"csr-2"]
+    number = log.apply("begin", "x", joiner)
+    log.apply("csr", number, "id-1", b"csr-1")
+    log.mint()
+    log.trust("id-1")
+    log.switch("id-1")
+    log.apply("retire", number)
+    log.apply("promoted", "id-2")
+    log.amend()
+    return log
+
+
+def cluster_roles() -> Entries:
+    """Yield the steps by which a voter becomes an observer and returns, and each of them at a wrong moment."""
+    log = _two_voters()
+    yield from ([unpack(each)] for each in log.commands)
+    yield [["prefer", names] for names in (["id-2", "id-1", "id-2"], ["id-9"], [5], [])]
+    steps = [["promoted", "id-2"], ["demoted", "id-2"], ["amend-without", "id-2"], ["amend-without", "id-2"]]
+    yield steps
+    for role in ("king", "voter", "observer", "observer", "voter", "observer"):
+        yield [["attributed", ORIGIN, ["role", "id-2", role]]]
+    yield [["role", "id-1", "observer"], ["leaving", "id-1"], ["amend", "x", "id-2"], *steps]
+    head = log.head()
+    for node in head.voters:
+        yield [["amended", head.sequence + 1, node, [public_key(head.generation, node), b"signature"]]]
+    yield steps
+    yield [["standing", "id-2", newest, request] for newest, request in product((1, 2), (b"", b"csr"))]
+    yield [["role", "id-1", "observer"], ["role", "id-2", "voter"], *steps]
+
+
+def quarantine_upkeep() -> Entries:
+    """Yield commands about more messages than one command or one tick takes."""
+    idents = [number.to_bytes(16) for number in range(BATCH_MESSAGES + 1)]
+    envelope = [b"a@example.net", "", "", False, [[b"box@example.org", "", ""]]]
+    captures = [
+        ["capture", each, envelope, bytes(32), 7, "1", "", 30 * 86_400_000, "mx1", bytes(32)] for each in idents
+    ]
+    yield captures
+    for changes in ({}, {"colour": 1}, {"retention": 3_599}, {"retention": 3_600}, {"retention": None}):
+        yield [["settings", changes, *ORIGIN]]
+    yield [["export", each, "anna", "mx1"] for each in (idents[0], b"?" * 16)]
+    yield [["claim", idents[0], 1, "id-1", "mx1", "anna", 60_000]]
+    yield [["discard-many", chosen, *ORIGIN] for chosen in (idents, idents[:3], idents[:3], [5])]
+    yield [["evict", chosen, "mx1"] for chosen in (idents, idents[:6], [5])]
+    yield [["settings", {"when_full": "evict"}, *ORIGIN], ["evict", idents[:6], "mx1"]]
+    yield [["settings", {"messages": 1}, *ORIGIN], *captures[1:4]]
+
+
+SCENARIOS = (
+    cluster,
+    config,
+    greylist,
+    lists,
+    notifications,
+    cluster_renaming,
+    greylist_settings,
+    greylist_aliases,
+    lists_files,
+)
 """The name of each scenario begins with that of its machine."""
+OF_ADDITIONS = (cluster_roles, quarantine_upkeep)
+"""The scenarios of what the last release has added."""

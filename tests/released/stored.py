@@ -129,6 +129,9 @@ def read(node: Node) -> dict[str, Any]:
         "greylist, settings of features": {key: settings[key] for key in SETTINGS},
         "greylist, files": rows(greylist.lists.files(), "name entries author"),
         "backups": [node.backups.status().get(key) for key in ("folder", "every", "keep")],
+        "backups, with mail": node.backups.status().get("with_mail"),
+        "quarantine, settings": rows([quarantine.settings()], "retention messages when_full"),
+        "members, preferred": node.members.preferred(),
     }
     if Tally.name in node.schemas():
         found["tally"] = node.query(
@@ -201,12 +204,16 @@ def _use_features(node: Node, folder: Path) -> None:
     clients.write_text("partner.example\n/^mx[0-9]+\\.relay\\.example$/\n10.1.0.0/16\n")
     greylist.lists.load(clients, author="anna")
     greylist.lists.add("opt-out", "recipient", "sales@")
-    node.backups.schedule(BACKUPS, every="1d", keep=3)
+    node.backups.schedule(BACKUPS, every="1d", keep=3, with_mail=True)
+    node.quarantine.configure({"retention": 14 * 86_400, "messages": 5_000, "when_full": "evict"}, author="anna")
+    node.members.prefer([node.name], reason="near the users", author="anna")
+    node.members.invite("web1", observer=True, reason="makes reports", author="bert")
+    node.members.enable_feature("raftcluster.batches", deadline=60)  # `stored_service` has the objects that use it.
     assert node.propose(Tally.name, "pears") == 1
 
 
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
-    """One that joins and is removed; and an invitation that is open."""
+    """One that joins, becomes an observer and is removed; and an invitation that is open."""
     path, here = folder / "second", ("127.0.0.1", free_ports(1)[0])
     token = str(node.members.invite("new", reason="a second host", author="anna"))
     how: dict[str, Any] = {"product": PRODUCT, "machines": [Counter(), Migration(new=Tally())]}
@@ -215,6 +222,7 @@ def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
         eventually(lambda: len(node.status()["voters"]) == 2)
         eventually(lambda: node.certs.show().pending is None)
         node.members.rename("new", "mx2")
+        node.members.set_role("mx2", "observer", reason="too far away", author="bert")
         node.members.remove("mx2", reason="was a test", author="anna")
     eventually(lambda: node.certs.show().pending is None)
     node.members.invite("mx3", reason="not yet here", author="bert")

@@ -1,7 +1,7 @@
 """Files that `record` has a release make, from 0.2 on: a node with replicated objects, shared tables and held mail.
 
-The archive has the data directory, the folder of the shared tables, and a backup. Its expected.json is as that of
-`stored`.
+The archive has the data directory, the folder of the shared tables, and a backup, which from 0.3 on contains the held
+mail. Its expected.json is as that of `stored`.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any
 import raftcluster
 from raftcluster import Node, Service
 from tests.released import held_mail, objects
+from tests.released.releases import RELEASES
 from tests.released.stored import rows
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
@@ -31,12 +32,12 @@ TABLES = {
 SUBJECTS = ("untouched", "released to the first recipient")
 
 
-def service(path: Path, shared: Path, release_port: int) -> Service:
-    """Return a service for this directory, which writes tables to `shared` and hands released mail to that port."""
+def service(release: str, path: Path, shared: Path, release_port: int) -> Service:
+    """Return the service of a program for `release`. It writes tables to `shared`, and hands mail to that port."""
     return Service(
         path,
         policy=None,
-        machines=objects.machines(),
+        machines=objects.machines(release),
         files=shared,
         quarantine=("127.0.0.1", free_ports(1)[0]),
         release=("127.0.0.1", release_port),
@@ -63,7 +64,8 @@ def has_tables(shared: Path) -> bool:
 
 
 def _fill(node: Node) -> None:
-    objects.fill(node, "anna")
+    for module in objects.modules(RELEASES[-1]):
+        module.fill(node, "anna")
     node.files.put("recipients.txt", "former@example.org\n", author="anna", reason="the first staff")
     node.files.put("recipients.txt", TABLES["recipients.txt"], author="bert", reason="new staff")
     node.files.put("relay.txt", "that of all hosts\n")
@@ -75,6 +77,9 @@ def _fill(node: Node) -> None:
         held_mail.hold(held_mail.port_of(node), subject)
     ids = {each.reason: each.id for each in node.quarantine.list().messages}
     node.quarantine.release(ids[SUBJECTS[1]], 1, author="anna")
+    node.quarantine.release(ids[SUBJECTS[1]], 1, author="bert", again=True)
+    node.quarantine.export(ids[SUBJECTS[0]], author="bert")
+    eventually(lambda: node.quarantine.search(subject=SUBJECTS[0]).messages)  # The directory is to have an index.
 
 
 def _make(archive: Path) -> None:
@@ -82,10 +87,10 @@ def _make(archive: Path) -> None:
         os.chdir(name)
         Path("shared").mkdir()
         raftcluster.init("data", cluster="kept", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
-        with service(Path(name, "data"), Path(name, "shared"), postfix.port) as running:
+        with service(RELEASES[-1], Path(name, "data"), Path(name, "shared"), postfix.port) as running:
             _fill(running.node)
             eventually(lambda: has_tables(Path("shared")))
-            running.node.backup("state.backup")
+            running.node.backup("state.backup", with_mail=True)
             expected = {"made": time.time(), "state": read(running.node)}
         Path("expected.json").write_text(json.dumps(expected, indent=1) + "\n")
         with tarfile.open(archive, "w:xz") as packed:

@@ -34,7 +34,8 @@ argument. A name that only has to exist maps to null.
 """
 
 MODULES = {
-    "raftcluster.backup": "Preview Recovered Restored Summary Survivor preview recover save verify",
+    "raftcluster.assembly.client": "Client",
+    "raftcluster.backup": "FileCounts Preview Recovered Restored Summary Survivor preview recover save verify",
     "raftcluster.cli.main": "main",
     "raftcluster.codec": "Value pack unpack",
     "raftcluster.config.rules": (
@@ -52,7 +53,8 @@ MODULES = {
     "StorageRefusal DataVersion StorageFull StorageFailed Removed Excluded BackupDamaged BackupForeign AddressInUse "
     "MissingPrivilege LinkRefused OtherCluster ChecksFailed MixedRealms FrameError PushFailed",
     "raftcluster.extension": "AuditTrail Audited Call CheckCounts EventKind ExtendedNode Extension FeatureTable "
-    "GatedMachine Histogram MemberLinks Metric NodeContext PagePart Route Stream StreamService TickHost TrailStep",
+    "GatedMachine Histogram MemberLinks Metric NodeContext PagePart RecordedFiles Route Stream StreamService "
+    "TickHost TrailStep",
     "raftcluster.failpoints": "arm",
     "raftcluster.heap": "lean rare_collections trim",
     "raftcluster.hosts.deployment": "artefact",
@@ -67,8 +69,9 @@ MODULES = {
     "raftcluster.machines.config.rules": (
         "BlobMissing CyclicValue Forgotten InvalidValue NodeLocal RevisionMismatch ValueTooLarge"
     ),
-    "raftcluster.objects": "AsyncWatch BoundMethod BoundTable Change Counter Delivery Dict FellBehind NoSuchKey Queue "
-    "QueueFull Random RateExceeded RateLimit Replicated Set Table Watch command read",
+    "raftcluster.objects": "AsyncWatch BoundMethod BoundTable CallBatch Change Counter DeadLetter Delivery Dict "
+    "FellBehind NoSuchKey Queue QueueFull Random RateExceeded RateLimit Replicated Set StoredAs Table Watch "
+    "command named read",
     "raftcluster.push.artefact": "SUMS WHEELS Artefact",
     "raftcluster.push.build": "EPOCH",
     "raftcluster.push.unit": "DIRECTORY OPTIONS USER unit",
@@ -76,7 +79,7 @@ MODULES = {
     "raftcluster.pytest_plugin": "raft_cluster",
     "raftcluster.server.call_server": "ControlServer",
     "raftcluster.server.client": "Client",
-    "raftcluster.testing": "Cluster ReplicasDiffer",
+    "raftcluster.testing": "Cluster NotReplayed ReplicasDiffer",
     "raftcluster.version": "VERSION",
 }
 """What the released documentation, examples, entry points and packaging import from elsewhere than `raftcluster`."""
@@ -111,13 +114,14 @@ UNDOCUMENTED = """
     raftcluster.extension.Stream.certificate raftcluster.extension.Stream.member raftcluster.extension.Stream.ends
     raftcluster.extension.Stream.authenticated raftcluster.extension.Stream.handshake
     raftcluster.extension.Stream.take_unread raftcluster.extension.Stream.close_with
+    raftcluster.objects.CallBatch.__init__
 """.split()
 """Names that only the library itself uses, and that no release has recorded."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
 """Methods of `Node` that serve other nodes."""
-MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "Notifications", "Quarantine"}
+MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "NotReplayed", "Notifications", "Quarantine"}
 """Classes that no caller instantiates."""
-SEEN_AS_PARTS = MADE_BY_NODES - {"Lease"} | {"Client", "Node", "Worker"}
+SEEN_AS_PARTS = MADE_BY_NODES - {"Lease", "NotReplayed"} | {"Client", "Node", "Worker"}
 
 
 def surface() -> Surface:

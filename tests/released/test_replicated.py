@@ -9,6 +9,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -60,13 +61,14 @@ def test_released_logs_give_the_same_results_and_tables(release: str, machine: s
         assert_same_outcome(released, replay(all_machines, machine, released.entries))
 
 
-@pytest.mark.parametrize("machine", [kind.name for kind in objects.CLASSES])
-@pytest.mark.parametrize("release", SINCE_0_2)
+@pytest.mark.parametrize(
+    ("release", "machine"), [(release, each.name) for release in SINCE_0_2 for each in objects.machines(release)]
+)
 def test_released_logs_of_objects_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release, "objects.msgpack.xz") if each.machine == machine]
     assert own
     for released in own:
-        assert_same_outcome(released, replay(with_objects, machine, released.entries))
+        assert_same_outcome(released, replay(partial(with_objects, release), machine, released.entries))
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -28,7 +28,17 @@ from tests.support.program import BY_DEFAULT
 SECONDS = 60.0
 LOGS = {"members, log", "audit", "mail log", "events"}
 """They go on when a node starts."""
-NOT_IN_BACKUPS = {"node", "config, of this host", "members", "invitations", "mail log", "events", "backups"}
+NOT_IN_BACKUPS = {
+    "node",
+    "config, of this host",
+    "members",
+    "invitations",
+    "mail log",
+    "events",
+    "backups",
+    "backups, with mail",
+    "members, preferred",
+}
 
 
 pytestmark = pytest.mark.parametrize("release", RELEASES)

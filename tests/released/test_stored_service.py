@@ -12,7 +12,7 @@ import raftcluster
 from raftcluster import Node, Rejected
 from tests.released import held_mail, objects
 from tests.released.archives import state_at_its_time, unpack
-from tests.released.releases import SINCE_0_2
+from tests.released.releases import SINCE_0_2, SINCE_0_3
 from tests.released.stored_service import SUBJECTS, TABLES, has_tables, read, service
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
@@ -44,18 +44,23 @@ def held_ids(node: Node) -> list[str]:
     return [ids[subject] for subject in SUBJECTS]
 
 
-def test_a_released_data_directory_opens_whole(stored: Path, expected: dict[str, Any], postfix: SmtpServer) -> None:
-    with service(stored / "data", stored / "shared", postfix.port) as running:
+def test_a_released_data_directory_opens_whole(
+    release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
+) -> None:
+    with service(release, stored / "data", stored / "shared", postfix.port) as running:
         assert read(running.node) == expected
-        objects.check(running.node, "anna")
+        for module in objects.modules(release):
+            module.check(running.node, "anna")
     assert has_tables(stored / "shared")
-    assert raftcluster.scrub(stored / "data", machines=objects.machines()).verdict == "sound"
+    assert raftcluster.scrub(stored / "data", machines=objects.machines(release)).verdict == "sound"
 
 
 @pytest.mark.usefixtures("expected")
-def test_held_mail_is_released_byte_for_byte_and_once(stored: Path, postfix: SmtpServer) -> None:
-    with service(stored / "data", stored / "shared", postfix.port) as running:
+def test_held_mail_is_released_byte_for_byte_and_once(release: str, stored: Path, postfix: SmtpServer) -> None:
+    with service(release, stored / "data", stored / "shared", postfix.port) as running:
         untouched, half_released = held_ids(running.node)
+        found = eventually(lambda: running.node.quarantine.search(subject=SUBJECTS[0]).messages, SECONDS, "it is found")
+        assert [each.id for each in found] == [untouched]
         with pytest.raises(Rejected) as refused:
             running.node.quarantine.release(half_released, 1)
         assert refused.value.code == "quarantine-delivered"
@@ -68,30 +73,38 @@ def test_held_mail_is_released_byte_for_byte_and_once(stored: Path, postfix: Smt
 
 
 def test_a_message_that_postfix_sends_again_after_the_upgrade_is_held_once(
-    stored: Path, expected: dict[str, Any], postfix: SmtpServer
+    release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
-    with service(stored / "data", stored / "shared", postfix.port) as running:
+    with service(release, stored / "data", stored / "shared", postfix.port) as running:
         held_mail.hold(held_mail.port_of(running.node), SUBJECTS[0])
         assert read(running.node) == expected
 
 
 def test_a_shared_table_is_rolled_back_to_what_the_release_stored(
-    stored: Path, expected: dict[str, Any], postfix: SmtpServer
+    release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     first = min(revision for name, _, revision, *_ in expected["tables, log"] if name == "recipients.txt")
     file = stored / "shared/recipients.txt"
     assert file.read_text() == TABLES["recipients.txt"]
-    with service(stored / "data", stored / "shared", postfix.port) as running:
+    with service(release, stored / "data", stored / "shared", postfix.port) as running:
         running.node.files.rollback(first, "recipients.txt")
         eventually(lambda: file.read_text() == "former@example.org\n", SECONDS, "the former table is written")
 
 
-def test_a_released_backup_is_restored_whole(stored: Path, expected: dict[str, Any], postfix: SmtpServer) -> None:
+def test_a_released_backup_is_restored_whole(
+    release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
+) -> None:
     listen = ("127.0.0.1", free_ports(1)[0])
     shared = stored / "empty"
     shared.mkdir()
-    raftcluster.restore(stored / "new", stored / "state.backup", node="mx1", listen=listen, machines=objects.machines())
-    with service(stored / "new", shared, postfix.port) as running:
+    raftcluster.restore(
+        stored / "new", stored / "state.backup", node="mx1", listen=listen, machines=objects.machines(release)
+    )
+    with service(release, stored / "new", shared, postfix.port) as running:
         assert read(running.node) == expected
-        objects.check(running.node, "anna")
+        for module in objects.modules(release):
+            module.check(running.node, "anna")
         eventually(lambda: has_tables(shared), SECONDS, "the tables are written")
+        if release in SINCE_0_3:
+            running.node.quarantine.release(held_ids(running.node)[0], 1)
+            assert [each.data for each in postfix.taken] == [held_mail.on_the_wire(SUBJECTS[0])]
