@@ -123,6 +123,12 @@ class TickHost(Host, Protocol):
     def outage(self) -> Outage | None:
         """Return the present outage, or None while this node hears a leader."""
 
+    def has_cluster_time(self) -> bool:
+        """Return True if this node has heard the cluster time since its start. Call it inside a `query`.
+
+        Until then, the time that a query gets stands still at the last entry that the node has applied.
+        """
+
 
 class MemberLinks(Protocol):
     """This node's connections to the other members, which are given by their ids."""

@@ -72,6 +72,7 @@ class GreylistExtension(Extension):
             host.is_tick_thread,
             on_decided_many=self._on_decided_many,
             call_soon=host.call_soon,
+            has_cluster_time=host.has_cluster_time,
         )
         self._parts.callback(self.greylist.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)

@@ -3,9 +3,9 @@
 It makes them while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
 
 The rules are the same as in the cluster. A triplet's record is the node's own, joined with the cluster's as far as the
-node has applied it (`local_records`). Cluster time may stand still at a node that was started without a quorum, so a
-wait may become longer, never shorter. A decision is returned once it is on this node's disk; up to `GROUP` of them
-share a write. A repetition in the same SMTP transaction gets the same answer.
+node has applied it (`local_records`). The time is that of `local_clock`, which also runs at a node that was started
+without a quorum. A decision is returned once it is on this node's disk; up to `GROUP` of them share a write. A
+repetition in the same SMTP transaction gets the same answer.
 
 When the cluster decides again, the node's records are merged into its tables in bounded commands
 (`machine.record_merge`) and then deleted here. Records that a check waits for go first, and clients and aliases last.
@@ -22,8 +22,7 @@ import logging
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Mapping
 from itertools import chain, islice
 from queue import SimpleQueue
 from struct import error as cut_short
@@ -35,20 +34,14 @@ from raftcluster.internal import limits
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.mail.greylist.local_records import (
-    Applied,
-    LocalAlias,
-    LocalRecord,
-    LocalTable,
-    Own,
-    Rows,
-    write_together,
-)
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.local_clock import ClockReading, LocalClock
+from raftcluster.mail.greylist.local_records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.aliases import ALIAS, CORRESPONDENT, SENDER, STORED, earned, standing_of
 from raftcluster.mail.greylist.machine.check import CheckOutcome
 from raftcluster.mail.greylist.machine.clients import CLIENTS_MAX, ClientRecord, client_key, count_pass, decode_client
-from raftcluster.mail.greylist.machine.machine import NAME, read_settings
+from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import COUNT_MAX, NODE_BYTES, NODES_MAX, Record
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 from raftcluster.mail.greylist.machine.rules import DEFER, decide
@@ -61,6 +54,7 @@ KEPT_MAX: Final = 1_000_000  # records, some 500 MB; beyond it new triplets are 
 GROUP: Final = 256  # decisions in one write
 WAITING_MAX: Final = 10_000  # waiting jobs; beyond it mail is deferred at once
 RETRY_SECONDS: Final = 1.0  # between two attempts to merge
+WANTED_SECONDS: Final = 0.05  # between two attempts while a check waits for the merge
 BATCH_BYTES: Final = 96 * limits.KIB  # of records in a merge
 CLEAN_ROWS: Final = 64  # checked for expiry per idle second; else twice as many as were added
 REPEATED_MAX: Final = 10_000  # SMTP transactions whose answers are kept for repetitions; they take seconds
@@ -76,6 +70,8 @@ because its disk or its table is full.
 """
 OnMerged = Callable[[RaftclusterError | None], None]
 """Receives None once the cluster has the triplet's record, or an error. Must not block."""
+_Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | LocalAlias]]
+"""New values by their tables and keys."""
 
 
 class _Decide(NamedTuple):
@@ -99,9 +95,11 @@ class _Batch(NamedTuple):
 class LocalDecisions(Background):
     """The node's own decisions, and the worker that makes and merges them."""
 
-    def __init__(self, host: Host, rows: Rows, node: bytes) -> None:
+    def __init__(self, host: Host, rows: Rows, node: bytes, clock: LocalClock) -> None:
         super().__init__("greylist", first_pause=RETRY_SECONDS)
-        self._host, self._rows = host, rows
+        self._host = host
+        self._rows = rows
+        self._clock = clock
         self._label = (node.rstrip(b"\0")[: NODE_BYTES - 1] + b"*").ljust(NODE_BYTES, b"\0")
         self._records = LocalTable(rows, b"greylist/", LocalRecord.decode)
         self._clients = LocalTable(rows, b"greylist-clients/", decode_client)
@@ -121,8 +119,8 @@ class LocalDecisions(Background):
         """Triplets to merge first."""
         self._repeated: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
         """Outcomes by request id."""
-        self._now = 0
-        """The cluster time at the last look at the cluster's tables."""
+        self._time = ClockReading(now=0, certain=0)
+        """The clock at the last look at the cluster's tables."""
         if rows.begun:
             self._start()
 
@@ -171,7 +169,7 @@ class LocalDecisions(Background):
 
         def allow(network: bytes) -> bool:
             client = self._clients.find(client_key(network))
-            return client is not None and client.is_allowed(self._now, request.current.auto_allow)
+            return client is not None and client.is_allowed(self._time.now, request.current.auto_allow)
 
         request.prefer_allowed(allow)
 
@@ -236,7 +234,8 @@ class LocalDecisions(Background):
 
     def _idle_seconds(self) -> float:
         if self._wanted:
-            return max(0.0, min(each.end for each in self._wanted) - time.monotonic())
+            left = min(each.end for each in self._wanted) - time.monotonic()
+            return max(0.0, min(left, WANTED_SECONDS))
         unmerged = any(table.may_have_rows for table in self._tables.values())
         return RETRY_SECONDS if unmerged and not self._merging else UNTIL_WOKEN
 
@@ -256,16 +255,10 @@ class LocalDecisions(Background):
         requests = [job.request for job in jobs]
         added = 0
         try:
-            for request in requests:
-                self.find_allowed_network(request)
-            applied = self._host.query(NAME, partial(Applied, {each: self.find(each) for each in requests}))
-            self._now = applied.now
-            group = _Group(applied)
+            group = _Group(self._look_up(requests))
             decided = [self._decide_one(request, group) for request in requests]
             before = len(self._records.keys)
-            write_together(
-                self._rows, {self._records: group.records, self._clients: group.clients, self._aliases: group.aliases}
-            )
+            self._write({self._records: group.records, self._clients: group.clients, self._aliases: group.aliases})
             added = len(self._records.keys) - before
             answers = decided
             for name, outcome in group.outcomes.items():
@@ -278,6 +271,40 @@ class LocalDecisions(Background):
             for job, answer in zip(jobs, answers, strict=True):
                 job.on_decided(answer)
         return added
+
+    def _look_up(self, requests: list[CheckRequest]) -> Applied:
+        """Read the clock, the settings and all that bears on these requests. Guessed times are corrected first."""
+        for request in requests:
+            self.find_allowed_network(request)
+        own = {each: self.find(each) for each in requests}
+
+        def read(tables: ReadTables, cluster_time: int) -> tuple[ClockReading, Applied]:
+            reading = self._clock.read(cluster_time)
+            return reading, Applied(own, tables, reading.now)
+
+        self._time, applied = self._host.query(NAME, read)
+        if self._time.correction is None:
+            return applied
+        self._write(self._corrected(self._time.correction))
+        return self._look_up(requests)
+
+    def _corrected(self, correction: Correction) -> _Changes:
+        """Return the rows that have guessed times, in cluster time."""
+        if not correction.shift:
+            return {}
+        log.info("the times of what this node decided alone move by %+d s to cluster time", correction.shift // 1000)
+        records = self._records.changed_by(correction.of_record)
+        aliases = self._aliases.changed_by(lambda alias: alias._replace(expires=records.get(alias.key, alias).expires))
+        clients = self._clients.changed_by(correction.of_client)
+        return {self._records: records, self._clients: clients, self._aliases: aliases}
+
+    def _write(self, changes: _Changes) -> None:
+        """Store values of several tables in one write."""
+        rows = {table.prefix + key: value.pack() for table, values in changes.items() for key, value in values.items()}
+        if rows or self._time.correction is not None:
+            self._clock.write(self._rows, self._time, rows)
+        for table, values in changes.items():
+            table.keys.update(dict.fromkeys(values))
 
     def _decide_one(self, request: CheckRequest, group: _Group) -> CheckOutcome | SettingsRevision | None:
         applied, current, key = group.applied, request.current, request.key
@@ -355,10 +382,11 @@ class LocalDecisions(Background):
         The result comes back as a job for this thread.
         """
         try:
-            shared, self._now = self._host.query(NAME, lambda tables, now: (read_settings(tables).replicate, now))
-            if not shared:
+            if not self._look_up([]).current.replicate:
                 self._report(self._wanted, None)  # The check is submitted again, and decided here.
                 self._remove_expired(CLEAN_ROWS)
+                return
+            if self._time.is_guess:  # A quorum that returns just now would take the guessed times.
                 return
             batch = self._next_batch()
         except STORE_ERRORS as error:
@@ -416,7 +444,7 @@ class LocalDecisions(Background):
             return
         try:
             for table in self._tables.values():
-                table.remove_expired(self._now, most)
+                table.remove_expired(self._time.certain, most)
         except STORE_ERRORS as error:
             self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
 

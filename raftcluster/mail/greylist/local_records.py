@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from struct import Struct, error
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.aliases import Related, read_related
@@ -41,6 +41,41 @@ class Rows(Protocol):
     def keys(self, prefix: bytes) -> list[bytes]: ...
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None: ...
+
+
+class Correction(NamedTuple):
+    """Turns the times that this node has guessed into cluster time. See `local_clock`."""
+
+    since: int
+    """The times from this one on were guessed."""
+    shift: int
+    """Cluster time is ahead of the guess by this many milliseconds."""
+
+    def of_time(self, time: int) -> int:
+        """Return the cluster time of a moment in the past."""
+        return time if time < self.since else max(1, time + self.shift)
+
+    def of_record(self, own: LocalRecord) -> LocalRecord:
+        """Return the record in cluster time."""
+        record = own.record
+        last = self.of_time(record.last)
+        first = min(self.of_time(record.first), last)
+        lives_from = record.last if record.passed else record.first
+        expires = max(self._of_expiry(record.expires, lives_from), last)
+        return LocalRecord(self.of_time(own.began), record._replace(first=first, last=last, expires=expires))
+
+    def of_client(self, client: ClientRecord) -> ClientRecord:
+        """Return the client's record in cluster time."""
+        last = self.of_time(client.last)
+        return client._replace(
+            last=last,
+            expires=self._of_expiry(client.expires, client.last),
+            counted=min(self.of_time(client.counted), last),
+            sequence=self.of_time(client.sequence),
+        )
+
+    def _of_expiry(self, expires: int, lives_from: int) -> int:
+        return self.of_time(lives_from) + expires - lives_from
 
 
 class LocalRecord(NamedTuple):
@@ -155,6 +190,10 @@ class LocalTable(Generic[R]):
             else:
                 yield key, row, value
 
+    def changed_by(self, change: Callable[[R], R]) -> dict[bytes, R]:
+        """Return the new values of all rows that `change` alters. They are not stored."""
+        return {key: new for key, _, old in self.read(list(self.keys)) if (new := change(old)) != old}
+
     def has_room(self, key: bytes, most: int) -> bool:
         """True if the table has this row, or fewer than `most`."""
         return key in self.keys or len(self.keys) < most
@@ -180,13 +219,6 @@ class LocalTable(Generic[R]):
             return self._decode(key, row)
         except (ValueError, error):
             return None
-
-
-def write_together(rows: Rows, changes: Mapping[LocalTable[Any], Mapping[bytes, _Row]]) -> None:
-    """Store values of several tables in one write."""
-    rows.write({table.prefix + key: value.pack() for table, values in changes.items() for key, value in values.items()})
-    for table, values in changes.items():
-        table.keys.update(dict.fromkeys(values))
 
 
 class Applied:

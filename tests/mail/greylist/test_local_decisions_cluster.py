@@ -5,6 +5,7 @@ A node decides alone, keeps its decisions over a restart, and the cluster takes 
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,8 +13,10 @@ from typing import Any
 import pytest
 
 from raftcluster import Node, Verdict
+from raftcluster.mail.policy.server import PolicyServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
+from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -71,3 +74,19 @@ def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(
         alone = seen[cluster.nodes[0].id[:7] + "*"]
         assert alone["deferred"] >= 1 and alone["passed"] == 1, "counted apart"
         cluster.nodes[1].verify(deadline=SECONDS).check()
+
+
+def test_a_host_that_starts_alone_lets_senders_pass_after_the_delay(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.nodes[0].greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0})
+        cluster.stop(1)
+        cluster.stop(0)
+        address = f"unix:{tmp_path}/policy"
+        with closing(PolicyServer(cluster.start(0, ready_seconds=0).greylist, address)) as server:
+            server.start()
+            with PolicyClient(address) as postfix:
+                ask = partial(postfix.ask, sender=OTHER["sender"], instance="")
+                assert ask().startswith("DEFER")
+                eventually(lambda: not ask().startswith("DEFER"), SECONDS, "the sender has waited")
+        partner = cluster.start(1)
+        eventually(lambda: partner.greylist.explain(**OTHER)["rule"] == "known", SECONDS, "the partner knows it")

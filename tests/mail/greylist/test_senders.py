@@ -179,7 +179,7 @@ def test_what_a_node_learns_in_an_outage_counts_in_the_cluster(site: Site) -> No
     site.host.now += DELAY
     assert site.ask(*pool(2)) == "waited"
     site.host.failure = None
-    eventually(lambda: not site.rows.rows, 60, "all is merged")
+    eventually(lambda: list(site.rows.rows) == [b"greylist-clock"], 60, "all is merged")
     assert (site.ask(*pool(3)), site.ask(*pool(4), to="cc@example.org")) == ("known", "sender")
 
 

@@ -129,10 +129,8 @@ def test_local_decisions_survive_a_restart_and_need_no_peer(tmp_path: Path) -> N
         cluster.stop(0)
         first = cluster.start(0, ready_seconds=0)
         assert alone(first) == 1
-        told = first.greylist.check(**mail("a"))
-        assert (told.action, told.degraded) == ("defer", False), "cluster time stands still when nobody tells it"
-        cluster.start(1)
         eventually(lambda: first.greylist.check(**mail("a")).reason == "waited", SECONDS, "it has waited")
+        cluster.start(1)
         cluster.start(2).greylist.configure({"replicate": True}, deadline=60.0)
         for node in cluster.nodes.values():
             eventually(lambda n=node: n.greylist.check(**mail("a")).reason == "known", SECONDS, "it is shared")  # type: ignore[misc]
