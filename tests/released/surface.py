@@ -114,7 +114,8 @@ UNDOCUMENTED = """
     raftcluster.extension.Stream.certificate raftcluster.extension.Stream.member raftcluster.extension.Stream.ends
     raftcluster.extension.Stream.authenticated raftcluster.extension.Stream.handshake
     raftcluster.extension.Stream.take_unread raftcluster.extension.Stream.close_with
-    raftcluster.objects.CallBatch.__init__
+    raftcluster.objects.CallBatch.__init__ raftcluster.extension.Call.run_in_loop client.files.describe_doubts
+    node.own_vote
 """.split()
 """Names that only the library itself uses, and that no release has recorded."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
