@@ -159,8 +159,11 @@ class _View:
         sample = _take(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
         if not sample:
             return 0
-        rows: int = sum(self.transaction.stat(each)["entries"] for each in [self.handles[table], *self._runs_of(table)])
-        return rows * size_of(sample) // len(sample) + rows * ROW_WIRE_BYTES
+        stats = [self.transaction.stat(each) for each in [self.handles[table], *self._runs_of(table)]]
+        rows: int = sum(each["entries"] for each in stats)
+        # The first rows may be far larger than the rest, but all of them fit into the table's pages.
+        page_bytes: int = sum((each["leaf_pages"] + each["overflow_pages"]) * each["psize"] for each in stats)
+        return min(page_bytes, rows * size_of(sample) // len(sample) + rows * ROW_WIRE_BYTES)
 
 
 def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:

@@ -89,6 +89,14 @@ def test_an_install_that_a_crash_has_ended_leaves_the_old_tables_and_no_other_fi
     assert {file.name for file in (tmp_path / "crashed").iterdir()} == {"data.mdb", "lock.mdb"}
 
 
+def test_a_few_large_rows_do_not_multiply_the_estimate_of_a_snapshot(tmp_path: Path) -> None:
+    with closing(LmdbTableStore(tmp_path)) as store:
+        answers: list[bool] = []
+        store.install(1, b"anchor", [("a.one", [(b"\0", bytes(500_000))]), *chunks(10_000)], answers.append)
+        eventually(lambda: answers == [True])
+        assert store.estimate_snapshot_bytes() == pytest.approx(500_000 + 10_000 * (16 + ROW_BYTES), rel=0.2)
+
+
 def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_path: Path) -> None:
     with closing(LmdbTableStore(tmp_path)) as store:
         installed(store, 1, 10_000)
