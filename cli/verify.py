@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -12,7 +11,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Command, Duration, control, data_directory, progress
-from raftcluster.cli.verify_mail import show_held_mail, with_held_mail
+from raftcluster.cli.verify_mail import show_held_mail, warn_of_unchecked_mail
 
 _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftcluster.Unavailable)}
 
@@ -34,12 +33,12 @@ def verify(ctx: click.Context, within: float, offline: bool, app: str | None) ->
 
     You need --app only together with --offline, because a running node has already loaded its program.
     """
-    end = time.monotonic() + within
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()
         if offline
-        else with_held_mail(control().verify(deadline=within, progress=progress), end)
+        else control().verify(deadline=within, progress=progress)
     )
+    warn_of_unchecked_mail(found)
     output.result(found, _show)
     if found["error"] is not None:
         click.echo(f"error: {found['error']['message']} ({found['error']['remedy']})", err=True)

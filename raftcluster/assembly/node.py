@@ -10,7 +10,7 @@ but "raftcluster.*" is written to, and `close` leaves nothing behind. In a fork,
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
 from raftcluster.assembly import defaults
@@ -27,6 +27,7 @@ from raftcluster.lifecycle.program import GivenExtensions
 from raftcluster.machine import StateMachine
 from raftcluster.migration import Migration
 from raftcluster.node.node import READY_SECONDS, CoreNode
+from raftcluster.verification.report import VerificationReport
 
 if TYPE_CHECKING:
     from raftcluster.mail.extensions import MailExtensions
@@ -206,6 +207,10 @@ class Node(CoreNode):
         return self._mail_extensions("mail report").report.article(since)
 
     areport_article = twin(report_article)
+
+    def _verification_steps(self, seconds: float) -> Iterator[str | VerificationReport]:
+        steps = super()._verification_steps(seconds)
+        return steps if self._mail is None else self._mail.quarantine.extend_verification(steps, seconds)
 
     def _mail_extensions(self, wanted: str) -> MailExtensions:
         if self._mail is None:

@@ -87,9 +87,10 @@ class VerificationReport:
     @property
     def verdict(self) -> Verdict:
         """damaged: tables differ, or data is unreadable; incomplete: no damage, but a member did not answer."""
-        if self._damage():
-            return "damaged"
-        return "incomplete" if any(each.reason for each in self.nodes) else "sound"
+        error = self.error()
+        if error is None:
+            return "sound"
+        return "damaged" if isinstance(error, Damaged) else "incomplete"
 
     def check(self) -> None:
         """Raise `Damaged` or `Unavailable` unless the verdict is "sound"."""
@@ -102,8 +103,7 @@ class VerificationReport:
             where, odd = (", ".join(sorted(set(column))) for column in zip(*damage, strict=True))
             remedy = "stop a damaged node and run raftcluster rejoin there; see docs/cluster/repair.md"
             return Damaged(f"{where} of {odd}", subject=odd, remedy=remedy)
-        if self.verdict == "incomplete":
-            silent = [f"{each.name} ({each.reason})" for each in self.nodes if each.reason]
+        if silent := [f"{each.name} ({each.reason})" for each in self.nodes if each.reason]:
             return Unavailable(
                 f"no answer from {', '.join(silent)}",
                 subject=", ".join(each.name for each in self.nodes if each.reason),

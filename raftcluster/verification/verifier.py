@@ -90,14 +90,6 @@ class Verifier:
         tables = compare_tables(answers, list(silent))
         yield VerificationReport(index, nodes, tables, rows, len(ranges) - len(wanted))
 
-    def verify(self, seconds: float, progress: Callable[[str], None]) -> VerificationReport:
-        """The report of `steps`."""
-        for step in self.steps(seconds):
-            if isinstance(step, VerificationReport):
-                return step
-            progress(step)
-        raise AssertionError("the last step is a report")
-
     def serve(self, stream: MessageStream) -> None:
         """Answer another member. Blocks; on a stream thread."""
         match stream.receive(limits.HANDSHAKE_SECONDS):

@@ -54,8 +54,8 @@ PACKAGES = {
     "node": "config consensus events extension hosts leases lifecycle membership notifications objects storage"
     " transport verification",
     "server": "calls config extension leases lifecycle node notifications objects transport",
-    "mail": "calls config events extension membership storage transport",
-    "assembly": "calls config consensus events extension hosts lifecycle mail node server",
+    "mail": "calls config events extension membership storage transport verification",
+    "assembly": "calls config consensus events extension hosts lifecycle mail node server verification",
     "backup": "assembly lifecycle",
     "testing": "assembly consensus events extension lifecycle membership node objects server storage transport"
     " verification",

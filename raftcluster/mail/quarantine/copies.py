@@ -38,6 +38,7 @@ from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, Unkn
 from raftcluster.mail.quarantine.records import RecordIds
 from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_id
 from raftcluster.mail.quarantine.sweeper import Sweeper
+from raftcluster.storage.local import LocalStore
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
 
@@ -69,6 +70,9 @@ _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
 _SURVEYED_AT_ONCE: Final = 1_000
 """A survey rests after this many records."""
 _CHECKSUMS: Final = "checksums"
+_LIMIT: Final = "limit"
+_LIMIT_BYTES: Final = 16
+_DAMAGED_PREFIX: Final = b"quarantine damaged "
 
 OnIds = Callable[[Sequence[str]], None]
 """A callback that gets the ids of some messages."""
@@ -88,7 +92,9 @@ class Copies(Background):
     Any thread but the tick thread may call the methods.
     """
 
-    def __init__(self, host: Host, links: MemberLinks, store: MessageStore, members: ReadMembers) -> None:
+    def __init__(
+        self, host: Host, links: MemberLinks, local: LocalStore, store: MessageStore, members: ReadMembers
+    ) -> None:
         super().__init__("copies", first_pause=_GATHER_SECONDS)
         self._host = host
         self._links = links
@@ -99,7 +105,13 @@ class Copies(Background):
         self._sweeper = Sweeper(host, store, self._rest)
         self._captured = IdSet()
         """The messages that this host has captured since the last round."""
-        self._suspect = IdSet()
+        self._local = local
+        keys = local.keys(_DAMAGED_PREFIX) if local.begun else []
+        self._saved_damage = {key.removeprefix(_DAMAGED_PREFIX).decode() for key in keys}
+        """The local store has these ids of damaged files, so that they are checked again after a restart."""
+        self._limits: dict[str, int] = {}
+        """Maps a member to the size limit of its store, as it has last told it."""
+        self._suspect = IdSet(self._saved_damage)
         """The messages whose file a check has found damaged or deleted, and which the next round replaces."""
         self._damaged = IdSet()
         """The messages whose file is damaged, and of which no member has given an intact copy."""
@@ -220,6 +232,8 @@ class Copies(Background):
                     stream.send(self.check(ident, digest).encode())
                 case str() if item == _CHECKSUMS:
                     stream.send(self._store.checksums())
+                case str() if item == _LIMIT:
+                    stream.send(int(self._store.limit).to_bytes(_LIMIT_BYTES))
             stream.send(b"")
 
     def tally(self) -> Tally:
@@ -254,6 +268,16 @@ class Copies(Background):
         with self._request(peer, [_CHECKSUMS]) as stream:
             theirs = _receive(stream, CHECKSUMS_BYTES)
         return set(equal_groups(ours, theirs)) if len(theirs) == CHECKSUMS_BYTES else set()
+
+    def limits_of_others(self) -> dict[str, int]:
+        """Ask the other hosts for the size limits of their stores, and return these by the hosts' names.
+
+        A host that does not answer keeps the limit that it has last told. One of an older version has the limit 0.
+        """
+        for peer in self.sources():
+            with suppress(RaftclusterError), self._request(peer, [_LIMIT]) as stream:
+                self._limits[peer] = int.from_bytes(_receive(stream, _LIMIT_BYTES))
+        return {self._links.label(peer): self._limits[peer] for peer in self._members() if peer in self._limits}
 
     def _on_apply(self, index: int) -> None:
         self._records.note_change()
@@ -290,6 +314,7 @@ class Copies(Background):
         self._mend()
         self._forget_settled()
         self._fetch()
+        self._save_damage()
 
     def _follow_records(self) -> None:
         for ids in self._captured.batches(_ROWS):  # Their records may go again before a round has seen them.
@@ -391,6 +416,14 @@ class Copies(Background):
             if time.monotonic() >= end:
                 self.wake()
                 return
+
+    def _save_damage(self) -> None:
+        """Bring the local store's ids of damaged files up to date. One that is yet to be checked again stays."""
+        damage = {ident for ids in self._damaged.batches(_SURVEYED_AT_ONCE) for ident in ids}
+        damage.update(self._suspect.among(self._saved_damage))
+        if changed := damage ^ self._saved_damage:
+            self._local.write({_DAMAGED_PREFIX + each.encode(): b"" if each in damage else None for each in changed})
+            self._saved_damage = damage
 
     def _forget_settled(self) -> None:
         """End an alarm soon after its messages have come another way. This reads a sample; a survey reads the rest."""

@@ -20,6 +20,8 @@ from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.verification import with_held_mail
+from raftcluster.verification.report import VerificationReport
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -88,6 +90,7 @@ class QuarantineExtension(Extension):
         return HeldMail(
             context.host,
             context.links,
+            context.local,
             self.quarantine,
             self._maillog.maillog,
             context.directory / FOLDER,
@@ -133,6 +136,12 @@ class QuarantineExtension(Extension):
 
     def unready_reason(self) -> str | None:
         return self.held_mail.unready_reason() if self.held_mail else None
+
+    def extend_verification(
+        self, steps: Iterator[str | VerificationReport], seconds: float
+    ) -> Iterator[str | VerificationReport]:
+        """Add the check of the held mail to the `steps` that verify the tables."""
+        return with_held_mail(steps, self.census, seconds)
 
     def destroy_notes(self) -> Sequence[str]:
         if self.held_mail is None:

@@ -37,6 +37,7 @@ from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus
+from raftcluster.storage.local import LocalStore
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
@@ -59,6 +60,7 @@ class HeldMail:
         self,
         host: Host,
         links: MemberLinks,
+        local: LocalStore,
         quarantine: Quarantine,
         maillog: MailLog,
         folder: Path,
@@ -79,12 +81,12 @@ class HeldMail:
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
             )
         self.store = MessageStore(folder, size)
-        self.copies = Copies(host, links, self.store, members)
+        self.copies = Copies(host, links, local, self.store, members)
         self._only_copies = OnlyCopies(host.id, members, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
         self._naming = threading.Lock()
         self._loop = ""
-        self.room = StoreRoom(host, self.store)
+        self.room = StoreRoom(host, self.store, self.copies.limits_of_others)
         quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
         self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index

@@ -1,14 +1,14 @@
 """Room in the quarantine: the alarm before a limit, its remedy, and eviction at a host's size limit.
 
 The state machine evicts by itself at the cluster's limits. Only a host knows how full its store is, so it names the
-messages that are to give way.
+messages that are to give way. They go on all hosts, so a host evicts nothing while it knows that another has more room.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
@@ -30,6 +30,7 @@ EVICTION_SECONDS: Final = 1.0
 """At this interval a host looks at how full its store is."""
 RETENTION_REST_SECONDS: Final = 0.02
 """A host rests this long between two steps of a changed retention, so that checks of mail go first."""
+_LACKS_OLDEST: Final = "this host lacks the oldest messages: discard those, or raise --quarantine-size"
 
 
 def cluster_remedy(settings: QuarantineSettings) -> str:
@@ -61,13 +62,17 @@ class StoreRoom(Background):
     methods.
     """
 
-    def __init__(self, host: Host, store: MessageStore) -> None:
+    def __init__(
+        self, host: Host, store: MessageStore, limits_of_others: Callable[[], Mapping[str, int]] = dict
+    ) -> None:
+        """`limits_of_others` returns the size limits of the other hosts, by their names."""
         super().__init__("room", first_pause=EVICTION_SECONDS, postpone_seconds=EVICTION_SECONDS)
         self._host = host
         self._store = store
         self._evicting = threading.Lock()
-        self._is_stuck = False
-        """True if the last eviction has found nothing that would give this host room."""
+        self._limits_of_others = limits_of_others
+        self._obstacle = ""
+        """This says why the last eviction could not give this host room, and what to do."""
         self._refusal = ""
         """The reason why the store has refused the last new message."""
         self._refused_at_size = 0
@@ -101,9 +106,7 @@ class StoreRoom(Background):
         usage = f"the quarantine uses {store.size} of {store.limit} bytes"
         if not self._is_evicting():
             return f"{usage}: {SIZE_REMEDY}"
-        if self._is_stuck:
-            return f"{usage}, and this host lacks the oldest messages: discard those, or raise --quarantine-size"
-        return ""
+        return f"{usage}, and {self._obstacle}" if self._obstacle else ""
 
     def make_room(self, needed: int, deadline: float) -> None:
         """Evict the oldest messages, if the settings say so, until `needed` more bytes fit well into the store.
@@ -112,9 +115,15 @@ class StoreRoom(Background):
         """
         store = self._store
         if needed > store.limit or store.size + needed <= EVICTION_BEGINS * store.limit or not self._is_evicting():
-            self._is_stuck = False
+            self._obstacle = ""
             return
         with self._evicting:
+            if larger := [(limit, name) for name, limit in self._limits_of_others().items() if limit > store.limit]:
+                limit, name = max(larger)
+                self._obstacle = (
+                    f"it evicts nothing, because {name} has room for {limit}: give all hosts the same --quarantine-size"
+                )
+                return
             while not self._closed.is_set() and (excess := store.size + needed - EVICTION_ENDS * store.limit) > 0:
                 if not self._evict(excess, deadline):
                     return
@@ -124,7 +133,7 @@ class StoreRoom(Background):
         oldest = self._host.query(NAME, read_evictable, consistency="linearizable", deadline=deadline)
         chosen = self._choose(oldest, excess)
         # A host that is too small for the cluster's mail lacks the oldest messages. It must not take them from all.
-        self._is_stuck = bool(oldest) and not chosen
+        self._obstacle = _LACKS_OLDEST if oldest and not chosen else ""
         if not chosen:
             return False
         began = time.time()

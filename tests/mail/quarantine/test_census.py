@@ -89,10 +89,17 @@ def test_damaged_and_lost_messages_are_found_and_named(site: Site, monkeypatch: 
     done = site.run("verify")
     assert done.returncode == Damaged.exit_code
     assert f"with no intact copy: 2, such as {' '.join(sorted([lost, ruined]))}\n" in done.stdout
+    assert site.node.verify().verdict == "damaged"
+    assert Client(site.cluster.path(0) / "control.sock").verify()["verdict"] == "damaged"
     assert [site.intact(ident) for ident in site.ids] == ["yes", "no", "no"]
     assert "the message is lost" in site.run("quarantine", "release", lost, "1").stderr
     eventually(lambda: site.node.status()["quarantine"]["damaged"] == 1, what="the status counts the damaged file")
     eventually(lambda: site.node.status()["quarantine"]["missing"] == 1, what="the status counts the lost message")
+
+    eventually(lambda: ruined in site.cluster[1].keeper.copies._saved_damage)
+    site.cluster.stop(1)
+    site.cluster.start(1)
+    eventually(lambda: site.cluster[1].status()["quarantine"]["damaged"] == 1, what="a restart forgets no damage")
 
     site.node.quarantine.discard(ruined)
     eventually(lambda: site.node.status()["quarantine"]["damaged"] == 0, what="a discard ends the damage")
@@ -101,6 +108,15 @@ def test_damaged_and_lost_messages_are_found_and_named(site: Site, monkeypatch: 
     assert f"start {site.names[2]}" in site.run("quarantine", "release", lost, "1").stderr
     page = Client(site.cluster.path(0) / "control.sock").quarantine.census()
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
+
+
+def test_a_host_with_a_smaller_limit_takes_no_mail_from_the_others(site: Site) -> None:
+    small = site.cluster[1]
+    small.quarantine.configure({"when_full": "evict"})
+    small.keeper.store.limit = small.keeper.store.size
+    small.keeper.room.make_room(0, 30.0)
+    assert site.verify()[1]["messages"] == 3
+    assert "give all hosts the same --quarantine-size" in small.status()["alarms"]["quarantine-full"]
 
 
 def test_the_files_of_a_host_of_version_0_2_count_as_unchecked(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

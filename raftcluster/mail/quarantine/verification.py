@@ -1,0 +1,107 @@
+"""The part of `verify` that has all hosts check their files of held mail, and judges what the census has counted."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from raftcluster.errors import Damaged, RaftclusterError, Unavailable
+from raftcluster.mail.quarantine.census import Census
+from raftcluster.verification.report import VerificationReport
+
+_TABLE: Final = "quarantine.messages"
+_EXAMPLES: Final = 100
+"""The report names this many messages of each kind."""
+_PROGRESS_SECONDS: Final = 1.0
+_KINDS: Final = ("single", "lost", "unknown")
+"""The report counts the messages in these fields of a `CensusPage`."""
+
+
+@dataclass(frozen=True)
+class ReportWithMail(VerificationReport):
+    """The report of a cluster that holds mail. Damage counts before a missing answer, and tables before mail."""
+
+    held_mail: Mapping[str, Any] = field(default_factory=dict)
+
+    def error(self) -> RaftclusterError | None:
+        errors = [each for each in (super().error(), _error(self.held_mail)) if each is not None]
+        return max(errors, key=lambda each: isinstance(each, Damaged), default=None)
+
+
+def with_held_mail(
+    steps: Iterator[str | VerificationReport], census: Census, seconds: float
+) -> Iterator[str | VerificationReport]:
+    """Yield the `steps` that verify the tables, then check the held mail in the rest of the time, and report both."""
+    end = time.monotonic() + seconds
+    for step in steps:
+        if isinstance(step, VerificationReport) and any(each.table == _TABLE and each.rows for each in step.tables):
+            held_mail = yield from _count(census, end)
+            yield ReportWithMail(**vars(step), held_mail=held_mail)
+        else:
+            yield step
+
+
+def _count(census: Census, end: float) -> Generator[str, None, dict[str, Any]]:
+    """Add up the pages of the census until the monotonic time `end`, and yield texts about the progress."""
+    totals: Counter[str] = Counter(dict.fromkeys(["messages", *_KINDS], 0))
+    hosts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    examples: dict[str, list[str]] = {kind: [] for kind in _KINDS}
+    damaged: dict[str, list[str]] = {}
+    silent: set[str] = set()
+    after = ""
+    unfinished = ""
+    next_progress = time.monotonic() + _PROGRESS_SECONDS
+    while not unfinished:
+        try:
+            page = census.page(after)._asdict()
+        except Unavailable as error:
+            unfinished = error.message
+            break
+        totals["messages"] += page["messages"]
+        for kind in _KINDS:
+            totals[kind] += len(page[kind])
+            examples[kind] = [*examples[kind], *page[kind]][:_EXAMPLES]
+        for name, counts in page["hosts"].items():
+            hosts[name].update(counts)
+            if page["damaged"][name]:
+                damaged[name] = [*damaged.get(name, ()), *page["damaged"][name]][:_EXAMPLES]
+        silent.update(page["silent"])
+        if not (after := page["next"]):
+            break
+        if time.monotonic() >= end:
+            unfinished = "the time limit has passed"
+        elif time.monotonic() >= next_progress:
+            yield f"{totals['messages']} held messages are checked"
+            next_progress = time.monotonic() + _PROGRESS_SECONDS
+    return {
+        **totals,
+        "hosts": {name: dict(counts) for name, counts in hosts.items()},
+        "examples": examples,
+        "damaged": damaged,
+        "silent": sorted(silent),
+        "unfinished": unfinished,
+    }
+
+
+def _error(mail: Mapping[str, Any]) -> RaftclusterError | None:
+    if mail["lost"]:
+        return Damaged(
+            f"held messages of which no host has an intact copy: {mail['lost']}",
+            subject="quarantine",
+            remedy="start the host that took them with --quarantine, or put saved files back into the folder "
+            "quarantine of a host, or else discard them",
+        )
+    if mail["damaged"]:
+        names = ", ".join(sorted(mail["damaged"]))
+        remedy = "such a host now fetches intact copies; check its disk, and verify again"
+        return Damaged(f"files of held messages on {names}", subject=names, remedy=remedy)
+    if mail["unfinished"]:
+        text = f"only {mail['messages']} held messages were checked: {mail['unfinished']}"
+        return Unavailable(text, subject="quarantine", remedy="verify again, if need be with a longer --within")
+    if mail["silent"]:
+        names = ", ".join(mail["silent"])
+        return Unavailable(f"no answer about held mail from {names}", subject=names, remedy="ask again when all are up")
+    return None
