@@ -22,7 +22,7 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
 from raftcluster.membership import certs, creation
-from raftcluster.membership.address_change import is_wildcard
+from raftcluster.membership.address_change import is_wildcard, listening_for
 from raftcluster.membership.certs import CertificateReport
 from raftcluster.membership.cleanup import is_marked
 from raftcluster.membership.features import checked
@@ -313,8 +313,10 @@ def own_addresses(node: str, listen: Address | str, advertise: Address | str | N
     """
     listen = to_address(listen, "listen")
     if advertise is not None:
-        return listen, to_address(advertise, "advertise")
-    return listen, (node, listen[1]) if is_wildcard(listen[0]) else listen
+        reached = to_address(advertise, "advertise")
+    else:
+        reached = (node, listen[1]) if is_wildcard(listen[0]) else listen
+    return listening_for(listen, reached[0]), reached
 
 
 def firewall_record(listen: Address, firewall: bool, progress: Callable[[str], None]) -> Mapping[str, Any] | None:

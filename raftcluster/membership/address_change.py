@@ -66,11 +66,23 @@ def readdress(
         reached = to_address(advertise or (followed if before[0] == before[1] else before[1]), "advertise")
         check_address(*now)
         check_address(*reached)
+        now = listening_for(now, reached[0])
         if (now, reached) != before:
             if check:
                 sockets.listen(now).close()
             announce = node.get("announce", False) or reached != before[1]
             directory.write_node({**node, "listen": list(now), "advertise": list(reached), "announce": announce})
+
+
+def listening_for(listen: Address, advertised_host: str) -> Address:
+    """Return `listen`, but with IPv6's wildcard for that of IPv4 if the members can reach the host only by IPv6.
+
+    This may wait for the name servers.
+    """
+    host, port = listen
+    if host == "0.0.0.0" and {":" in each for each in sockets.addresses(advertised_host)} == {True}:
+        return "::", port
+    return listen
 
 
 def is_wildcard(host: str) -> bool:

@@ -21,7 +21,7 @@ from raftcluster.internal.arguments import invalid, plain_name, read_limited, to
 from raftcluster.internal.limits import KIB
 from raftcluster.lifecycle.bootstrap import is_loopback
 from raftcluster.lifecycle.own_name import named_like_this_host
-from raftcluster.membership.address_change import is_wildcard
+from raftcluster.membership.address_change import is_wildcard, listening_for
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.storage.directory import open_file
 from raftcluster.transport import sockets
@@ -162,8 +162,7 @@ class Roster:
                 remedy=f"list it in {variables} on every host, or name its entry with --node",
             )
         host, port = self.hosts[found[0]]
-        is_ipv6 = {":" in each for each in self.addresses(found[0])} == {True}
-        wildcard = "::" if is_ipv6 else "0.0.0.0"
+        wildcard, _ = listening_for(("0.0.0.0", port), host)
         return found[0], self.listen or (
             host if is_loopback(host) else self._second_address(found[0]) or wildcard,
             port,
