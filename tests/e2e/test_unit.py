@@ -91,6 +91,11 @@ def test_scheduled_backups_are_written(machine: Machine) -> None:
     eventually(lambda: machine.said("ls", "/var/backups/raftcluster"))
 
 
+def test_backups_are_not_scheduled_into_the_private_folders_of_the_service(machine: Machine) -> None:
+    for folder in ("/var/tmp", "/tmp/backups"):
+        assert "systemd deletes it" in machine.run(PROGRAM, "backup", "schedule", folder).stderr
+
+
 def test_an_alarm_is_mailed_by_a_command_that_cannot_write_to_etc(machine: Machine) -> None:
     machine.said("nft", "table inet other { chain in { type filter hook input priority 0; tcp dport 9777 drop; }; }")
     eventually(lambda: "Read-only file system" in machine.run("cat", f"/var/mail/{USER}").stdout)
@@ -102,3 +107,12 @@ def test_systemd_does_not_wait_for_a_release_that_reports_nothing(machine: Machi
     for release, kind in (("older", "exec"), (current, "notify")):
         machine.said("sh", "-c", scripts.HEAD + scripts.SWITCH, "sh", PREFIX, DIRECTORY, release)
         assert unit_property(machine, "Type") == kind
+
+
+def test_a_host_with_a_roster_starts_after_its_data_directory_was_moved_away(machine: Machine) -> None:
+    machine.said("systemctl", "stop", "raftcluster")
+    machine.said("mv", DIRECTORY, f"{DIRECTORY}.moved")
+    machine.write(OPTIONS, "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/secret\n")
+    machine.said("sh", "-c", "head -c 32 /dev/urandom | base64 | install -o raftcluster -m 600 /dev/stdin /etc/secret")
+    machine.said("systemctl", "start", "--no-block", "raftcluster")
+    eventually(lambda: machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0)

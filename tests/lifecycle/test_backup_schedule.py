@@ -12,8 +12,10 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster import Node
 from raftcluster.cli.main import main
+from raftcluster.internal import limits
 from raftcluster.lifecycle.backup import schedule
 from raftcluster.lifecycle.backup.schedule import DAY, KEY, ScheduledBackups
+from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -60,6 +62,36 @@ def test_the_newest_are_kept_through_failures_and_restarts(data: Path, monkeypat
     raftcluster.restore(data.parent / "new", folder / name(8), node="NEW", listen=("127.0.0.1", *free_ports(1)))
     with Node.open(data.parent / "new") as restored:
         assert restored.config.get("a/b") == 1
+
+
+def test_a_folder_that_systemd_deletes_is_refused(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    private = data.parent / "tmp"
+    mounts = data.parent / "mountinfo"
+    mounts.write_text(
+        "20 1 254:0 / / rw - ext4 /dev/vda rw\n"
+        f"21 20 254:0 /var/tmp/systemd-private-1f-raftcluster.service-Ab/tmp {private} rw - ext4 /dev/vda rw\n"
+    )
+    monkeypatch.setattr(schedule, "_MOUNTS", mounts)
+    (data.parent / "link").symlink_to(private)
+    with Node.open(data) as node:
+        for folder in (private, private / "below", data.parent / "link"):
+            with pytest.raises(raftcluster.StorageRefusal, match="systemd deletes it"):
+                node.backups.schedule(folder)
+        node.backups.schedule(data.parent / "tmp-beside")
+        eventually(lambda: node.backups.status()["files"])
+
+
+def test_the_last_host_writes_its_backup_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path / "cluster", 3) as cluster:
+        last = cluster[0]
+        last.config.set("a/b", 1)
+        cluster.stop(1)
+        cluster.stop(2)
+        eventually(last._runtime.outage)
+        monkeypatch.setattr(limits, "ALARM_SLOW_SECONDS", 0.0)
+        last.backups.schedule(tmp_path / "backups", with_mail=True)
+        eventually(lambda: last.backups.status()["files"])
+        assert "backup" not in last.status()["alarms"]
 
 
 def test_the_command(data: Path) -> None:

@@ -142,6 +142,7 @@ EnvironmentFile=-{OPTIONS}
 ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTROYED ] || \
 [ -n "$$RAFTCLUSTER_PEERS" ] || \\
     echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers'
+ExecStartPre=+/bin/mkdir -p -m 700 {directory}
 # init, join and restore are run by root; whose files they are is settled here.
 ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}
 # As a StateDirectory this folder would be a mount point, which the end of a destroyed node could not remove.
@@ -173,6 +174,7 @@ RAFTCLUSTER_MARKS={marks}
 [ ! -f {options} ] || . {options}
 set +a
 umask 077
+mkdir -p {directory}
 chown -R {user}:{user} {directory}
 install -d -o {user} -g {user} {marks}
 # shellcheck disable=SC2086

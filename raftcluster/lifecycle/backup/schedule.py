@@ -36,6 +36,7 @@ log = logging.getLogger("raftcluster.backup")
 
 KEY: Final = "local/raftcluster/backup-schedule"
 DAY: Final = 86_400
+_MOUNTS: Final = Path("/proc/self/mountinfo")
 _PLAIN: Final = ".backup"
 _WITH_MAIL: Final = ".mail.backup"
 _INCOMPLETE: Final = ".incomplete.backup"
@@ -117,10 +118,11 @@ class ScheduledBackups:
 
         Raises:
             Rejected: An argument is invalid.
-            StorageRefusal: The node cannot write to the folder.
+            StorageRefusal: The node cannot write to the folder, or the folder is deleted when the service stops.
         """
         seconds = to_seconds(every, "every") if isinstance(every, str) else every
         wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
+        _check_not_private(wanted.folder)
         try:
             os.makedirs(wanted.folder, 0o700, exist_ok=True)
             tempfile.TemporaryFile(dir=wanted.folder).close()
@@ -206,6 +208,7 @@ class ScheduledBackups:
 
     def _follow(self, wanted: _Schedule) -> float:
         """Write a backup if one is due. Returns the seconds until the next look."""
+        _check_not_private(wanted.folder)
         now = self._clock()
         folder = Path(wanted.folder)
         files = self._files(wanted)
@@ -277,6 +280,22 @@ class ScheduledBackups:
             with suppress(ValueError):
                 return datetime.strptime(name, self._form + ending).replace(tzinfo=UTC).timestamp()
         return None
+
+
+def _check_not_private(folder: str) -> None:
+    """Raise `StorageRefusal` for a folder in the service's own /tmp or /var/tmp, which systemd's `PrivateTmp` makes."""
+    source = ""
+    path = Path(folder).resolve()
+    with suppress(OSError):
+        mounts = [line.split() for line in _MOUNTS.read_text(errors="replace").splitlines()]
+        sources = {Path(mount_point): root for _, _, _, root, mount_point, *_ in mounts}
+        source = next((sources[each] for each in (path, *path.parents) if each in sources), "")
+    if "/systemd-private-" in source:
+        raise StorageRefusal(
+            f"{folder} is private to the service, and systemd deletes it when the service stops",
+            subject=folder,
+            remedy="choose a lasting folder: raftcluster backup schedule /var/backups/raftcluster",
+        )
 
 
 def _is_incomplete(file: Path) -> bool:
