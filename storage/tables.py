@@ -43,6 +43,7 @@ from raftcluster.internal import failpoints, limits
 from raftcluster.storage import disk, runs
 from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import Environment, LmdbError, database_names, remove_drafts
+from raftcluster.storage.filter_builder import FilterBuilder
 from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, size_of, validated
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
@@ -235,6 +236,8 @@ class LmdbTableStore:
         self._log = log
         # --- the checkpoint thread's
         self._bounds = bounds
+        self._builders: dict[str, FilterBuilder] = {}
+        """These fill the filters that are not complete yet, by table."""
         self._last_burst = 0.0
         """Monotonic time."""
         self._behind: float = 0
@@ -481,9 +484,11 @@ class LmdbTableStore:
                         filters[table].add(changes)
                         if filters[table].left < 0:
                             del filters[table]
+                    if table in self._builders:
+                        self._builders[table].filter.add(changes)
                     if table not in filters and self._bounds.is_many(changes, unit_keys):
-                        names = [table, *(run for each in generations.get(table, ()) for run in each.runs)]
-                        if made := self._new_filter(transaction, [handles[name] for name in names]):
+                        table_runs = [handles[run] for each in generations.get(table, ()) for run in each.runs]
+                        if made := self._build_filter(transaction, table, handle, table_runs):
                             filters[table] = made
                 self._set_reached(transaction, self._meta, unit.index, unit.anchor)
                 row = self._set_runs(transaction, generations)
@@ -495,19 +500,21 @@ class LmdbTableStore:
             self._last_burst = time.monotonic()
         return True
 
-    def _new_filter(self, transaction: Transaction, databases: list[Database]) -> BloomFilter | None:
-        """Return a filter of the keys of a table and its runs, or None if there are too many.
+    def _build_filter(
+        self, transaction: Transaction, table: str, handle: Database, table_runs: list[Database]
+    ) -> BloomFilter | None:
+        """Go on with the filter of the keys of a table and its runs, and return it once it is complete.
 
-        It has room for half as many keys again, and for two generations.
+        It has room for half as many keys again, and for two generations. A table with too many keys gets none.
         """
-        rows = sum(transaction.stat(each)["entries"] for each in databases)
-        room = rows + rows // 2 + 2 * self._bounds.generation_keys(rows)
-        if room > FILTER_KEYS:
-            return None
-        made = BloomFilter(room, FILTER_BITS)
-        for each in databases:
-            made.add(runs.keys_of(transaction, each))
-        return made
+        if table not in self._builders:
+            rows = sum(transaction.stat(each)["entries"] for each in [handle, *table_runs])
+            room = rows + rows // 2 + 2 * self._bounds.generation_keys(rows)
+            if room > FILTER_KEYS:
+                return None
+            self._builders[table] = FilterBuilder(BloomFilter(room, FILTER_BITS), transaction, table_runs)
+        is_complete = self._builders[table].read_slice(transaction, handle)
+        return self._builders.pop(table).filter if is_complete else None
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
         """The runs that each of two generations of `table` may have, leaving enough databases for other tables."""
@@ -585,6 +592,7 @@ class LmdbTableStore:
             failpoints.reach("snapshot.install.after")
             undo.pop_all()
         self._state = _State(draft, handles, {}, None, {})
+        self._builders.clear()
         self._replaced.append(old)
         return True
 

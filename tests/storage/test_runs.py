@@ -231,6 +231,24 @@ def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pyte
     assert most == 4
 
 
+@pytest.mark.parametrize("seed", range(SEED, SEED + 3))
+def test_a_filter_that_is_filled_over_many_units_has_every_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr("raftcluster.storage.filter_builder.SLICE_KEYS", 300)
+    written = Written(tmp_path, seed)
+    completed = 0
+    with closing(written.store):
+        assert not written.store._view.filters
+        for _ in range(50):
+            written.burst(written.chance.choice((5, 100)))
+            if found := written.store._view.filters.get("a.one"):
+                assert all(map(found.may_have, written.rows))
+                completed += 1
+                found.left = -1  # The next filter begins while the table has runs.
+    assert completed > 1
+
+
 def test_a_full_filter_is_replaced(written: Written) -> None:
     seen = []
     for _ in range(60):
