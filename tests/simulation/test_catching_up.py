@@ -110,6 +110,21 @@ def test_a_returning_member_is_sent_the_log_only_as_it_acknowledges_it(monkeypat
     assert lab.history("n3") == lab.history("n1")
 
 
+def test_a_returning_member_looks_at_its_links_while_it_applies_what_it_has_missed(monkeypatch):
+    lab = without_n3()
+    monkeypatch.setattr(limits, "CATCH_UP_STEP_BYTES", 300)
+    returning = lab.nodes["n3"]
+    lab.link("n1", "n3")
+    lab.beat("n1")
+    lab.give("n1", "n3")
+    before = returning.engine.applied
+    lab.tick("n3")
+    assert before < returning.engine.applied < returning.engine.commit_index
+    while returning.pause() == 0:
+        lab.tick("n3")
+    assert lab.history("n3") == lab.history("n1")
+
+
 @pytest.mark.parametrize("profile", ["static", "snapshot", "adversarial", "membership_snapshot", "full_disk"])
 def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
