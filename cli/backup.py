@@ -241,7 +241,9 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
 @click.option("--preview", "is_preview", is_flag=True, help="Show what would be kept and lost, and change nothing.")
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
 @click.option(
-    "--force", is_flag=True, help="Recover even if a majority is running. You then have two separate clusters."
+    "--force",
+    is_flag=True,
+    help="Recover even if a running member has later changes, or a majority runs and stays a separate cluster.",
 )
 @app_option
 @reason_option
@@ -269,7 +271,12 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     for name in done.removed:
         role = " --observer" if name in done.observers else ""
         others.append(f"{name} has to join again: raftcluster invite {name}{role}, then there {rejoin}")
-    by_itself = ["a host with RAFTCLUSTER_PEERS joins by itself once its data directory is empty"] if others else []
+    if others:
+        others.append(
+            f"keep {', '.join(done.removed)} from starting until then: "
+            f"hosts that cannot reach {done.node} may continue the old cluster, and what they accept there is lost"
+        )
+        others.append("a host with RAFTCLUSTER_PEERS that has lost its data joins by itself")
     if done.possible_loss:
         progress(f"warning: {done.possible_loss}")
-    output.result(asdict(done), "\n".join([begun, *others, *by_itself]))
+    output.result(asdict(done), "\n".join([begun, *others]))

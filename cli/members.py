@@ -21,6 +21,14 @@ from raftcluster.cli.common import (
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
 )
+force_option = click.option(
+    "--force", is_flag=True, help="Remove a running member even if it has the only copies of held messages."
+)
+
+
+def _forced(force: bool) -> dict[str, Any]:
+    """Return the argument `force` only if it is set, because a node of version 0.3 does not know it."""
+    return {"force": True} if force else {}
 
 
 @click.command(cls=Command)
@@ -78,14 +86,15 @@ def features() -> None:
 
 @members.command()
 @click.argument("name")
+@force_option
 @reason_option
-def remove(name: str, reason: str) -> None:
+def remove(name: str, force: bool, reason: str) -> None:
     """Remove the member NAME, whether it is running or not.
 
     NAME may also be a node id. If the member is the leader, it hands over the leadership first. The command is refused
-    if the other running members would have no quorum.
+    if the other running members would have no quorum, or if the member runs and has the only copies of held messages.
     """
-    removed = control().members.remove(name, reason=reason, author=author())
+    removed = control().members.remove(name, reason=reason, author=author(), **_forced(force))
     output.result(removed, f"removed {removed['name']}")
 
 
@@ -93,14 +102,17 @@ def remove(name: str, reason: str) -> None:
 @click.argument("old")
 @click.argument("new")
 @invitation_options
+@force_option
 @reason_option
-def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], reason: str) -> None:
+def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: bool, reason: str) -> None:
     """Remove the member OLD and invite the host NEW.
 
     OLD may be down, and NEW may be the same name as OLD. As with `invite`, nothing but the token is written to standard
     output.
     """
-    invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author())
+    invited = control().members.replace(
+        old, new, ttl, addresses=addresses, reason=reason, author=author(), **_forced(force)
+    )
     output.result(invited, _show_invitation)
 
 

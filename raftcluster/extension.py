@@ -296,6 +296,13 @@ class RecordedFiles(ABC):
             files: The name of each file, and its content in pieces. Check a name before you use it in a path.
         """
 
+    def count_only_on(self, node_id: str) -> int:
+        """Return the number of recorded files that this member has, and no other member that answers.
+
+        `members.remove` asks this about a running member, on its caller's thread, and refuses unless it falls to 0.
+        """
+        return 0
+
 
 class Extension:
     """The base of extensions. Every hook is optional, and by default adds nothing.

@@ -26,13 +26,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
 from raftcluster.internal.volumes import SYSTEM_NAMES
-from raftcluster.lifecycle.backup.offline import REJOIN, check_finished
+from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
+from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.join import FormerMember, join
@@ -51,11 +52,11 @@ from raftcluster.storage.directory import (
     read_object,
     sync_directory,
 )
+from raftcluster.storage.former_records import FORMER, save_records
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
-FORMER: Final = "former"
 _STAYING: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
 """These belong to the host and not to the member, as do the event log and the folders of extensions."""
 
@@ -151,6 +152,10 @@ def rejoin(
                 progress=progress,
             )
             _join(directory, old, address, invitation, ask)
+            if DataDirectory.look(_stage(directory, old) / "new").read_node()["cluster_id"] != old["cluster_id"]:
+                progress(f"warning: {old['name']} moves to another cluster; what only its former one had is set aside")
+                if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
+                    _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
             directory.write(REJOIN, json.dumps({"node": old}).encode())
         return _exchange(directory, staying)
 
@@ -210,6 +215,24 @@ def _join(
     # An interrupted `join` leaves these.
     Keystore(new, "", "").forget([UNNUMBERED])
     (stage / "new" / "join.json").unlink(missing_ok=True)
+
+
+def _save_records(
+    directory: DataDirectory,
+    old: Mapping[str, Any],
+    machines: MachineSet,
+    tables: Sequence[str],
+    progress: Callable[[str], None],
+) -> None:
+    """Save the former cluster's records of this host's files. Data that cannot be read does not prevent a rejoin."""
+    try:
+        with StoppedNode(directory, machines, [old["founder"]]) as state:
+            for table in tables:
+                save_records(directory, old["node_id"], table, state.rows(table))
+    except StorageFull:
+        raise
+    except RaftclusterError as error:
+        progress(f"warning: the former cluster's records of this host's files are not saved: {error.message}")
 
 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:

@@ -24,6 +24,7 @@ from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
 from raftcluster.membership.features import Feature, listed
 from raftcluster.membership.member_commands import ADDRESSES, RENAME_MEMBER
+from raftcluster.membership.only_there import CountedFiles, check_nothing_lost, files_only_on
 from raftcluster.membership.preference import FEATURE as PREFERRED_LEADERS
 from raftcluster.membership.preference import read_preference
 from raftcluster.membership.product import FEATURE as RENAME_PRODUCT
@@ -64,16 +65,19 @@ class Members:
         on_moved: Callable[[str, Address], None] = lambda node_id, address: None,
         features: Collection[str] = (),
         on_renaming: Callable[[str, str, str], None] = lambda old, new, author: None,
+        recorded_files: Sequence[CountedFiles] = (),
     ) -> None:
         """`resolve` returns a name's addresses for the firewall rules; None without firewall rules. `on_moved` has this
         node link with a member at another address before the tables have it. `features` are those that this program
-        supports. `on_renaming` gives a member's new name what is stored under the old one."""
+        supports. `on_renaming` gives a member's new name what is stored under the old one. `recorded_files` are
+        the kinds of files that a removal must not lose."""
         self._host = host
         self._resolve = resolve
         self._quorum = quorum
         self._on_moved = on_moved
         self._features = features
         self._on_renaming = on_renaming
+        self._recorded_files = recorded_files
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -372,7 +376,9 @@ class Members:
             threading.Event().wait(LOOK_SECONDS)
             _wait(lambda: read(self._host).pending is None, end - time.monotonic())
 
-    def remove(self, name: str, *, wait_s: float = REMOVE_SECONDS, reason: str = "", author: str = "") -> Member:
+    def remove(
+        self, name: str, *, wait_s: float = REMOVE_SECONDS, force: bool = False, reason: str = "", author: str = ""
+    ) -> Member:
         """Remove a member from the cluster, and wait until that is done (see `membership.removal`).
 
         The member may be down, or be the leader. Its node stops when it learns of the removal, and does not start until
@@ -380,7 +386,9 @@ class Members:
 
         Args:
             name: The member to remove.
-            wait_s: The longest time in seconds to wait for the removal.
+            wait_s: The longest time in seconds to wait for the removal. Before it, the call waits up to as long for
+                the others to fetch the files that only this member has, such as held messages.
+            force: If true, remove a running member even though the cluster loses such files.
 
         Returns:
             The member as it was before the removal.
@@ -388,22 +396,17 @@ class Members:
         Raises:
             Rejected: Too few of the others are up to decide or to endorse the next certificates (code
                 `would-lose-quorum`), the member itself must endorse them and is down (`endorsement-needed`), there is
-                no quorum (`no-quorum`), it is the last voter (`last-voter`), or another member is being removed
-                (`change-under-way`).
+                no quorum (`no-quorum`), it is the last voter (`last-voter`), another member is being removed
+                (`change-under-way`), or the member runs and has the only copies of files (`only-there`).
             Unavailable: The removal is not done within `wait_s` seconds. It is decided then, and the leader goes on
                 with it.
         """
         member = self.get(name)
-        if self._quorum is not None:
-            view = read(self._host)
-            quorum = self._quorum()
-            names = {each.node_id: each.name for each in view.members.values()}
-            if member.role == "voter":
-                check_nobody_away(view, quorum, "the removal of a voter")
-            quorum.check_removal(member.node_id, names)
-            named = view.head.content().voters if view.head is not None else ()
-            awake = [each.node_id for each in view.live().values() if not each.asleep_since]
-            quorum.check_endorsers(member.node_id, named, awake, names)
+        self._check_removal(member)
+        if not force and self._quorum is not None and member.node_id in self._quorum().up:
+            remedy = f"keep {member.name} running, and try again when another member has fetched them"
+            check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
+            self._check_removal(member)  # A member may have stopped during the wait.
         administer(self._host, ["leaving", member.node_id], author, reason)
         try:
             is_done = _wait(lambda: member.node_id not in read(self._host).live(), wait_s)
@@ -419,6 +422,20 @@ class Members:
 
     aremove = twin(remove)
 
+    def _check_removal(self, member: Member) -> None:
+        """Raise `Rejected` if the others cannot decide or endorse without this member."""
+        if self._quorum is None:
+            return
+        view = read(self._host)
+        quorum = self._quorum()
+        names = {each.node_id: each.name for each in view.members.values()}
+        if member.role == "voter":
+            check_nobody_away(view, quorum, "the removal of a voter")
+        quorum.check_removal(member.node_id, names)
+        named = view.head.content().voters if view.head is not None else ()
+        awake = [each.node_id for each in view.live().values() if not each.asleep_since]
+        quorum.check_endorsers(member.node_id, named, awake, names)
+
     def replace(
         self,
         old: str,
@@ -427,6 +444,7 @@ class Members:
         *,
         addresses: Sequence[str] = (),
         wait_s: float = REMOVE_SECONDS,
+        force: bool = False,
         reason: str = "",
         author: str = "",
     ) -> Token:
@@ -440,6 +458,7 @@ class Members:
             ttl_s, addresses: They have the same meaning as for `invite`.
             wait_s: The longest time in seconds to wait for the removal. The call then waits up to as long again for new
                 certificates without `old`, so that the token names their root.
+            force: It has the same meaning as for `remove`.
 
         Returns:
             The token for the new host, as from `invite`.
@@ -453,7 +472,7 @@ class Members:
         if plain_name(new) != self.get(old).name and read(self._host).named(plain_name(new)) is not None:
             raise rejected("name-taken", f"{new} is a member already", subject=new, remedy="choose another name")
         self._sources(plain_name(new), addresses)
-        observer = self.remove(old, wait_s=wait_s, reason=reason, author=author).role == "observer"
+        observer = self.remove(old, wait_s=wait_s, force=force, reason=reason, author=author).role == "observer"
         _wait(lambda: (view := read(self._host)).pending is None and not view.certified_removed(), wait_s)
         return self.invite(new, ttl_s, addresses=addresses, observer=observer, reason=reason, author=author)
 

@@ -4,16 +4,20 @@ After a lost quorum a survivor may be recovered as a new cluster. The other memb
 any more, since cluster and certificates differ. So that they need not wait for it, it publishes a statement signed with
 its **old** key, which its former peers know. `RecoveryInquiry` fetches it from members that have no link; it also names
 a cluster that answers in a member's place without one.
+
+The members that were given up may still be a quorum: after a planned stop, one host is. So that two histories do not
+grow unnoticed, the recovered node's firewall admits them, and it raises an alarm while one runs. A node that has seen
+the statement accepts no changes until it has left the old cluster, or the recovered member is removed there.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import astuple, dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
@@ -21,11 +25,13 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.records import Member
+from raftcluster.membership.removal import Quorum
 from raftcluster.membership.tables import ClusterView
+from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import fingerprint, sign, verify
 from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER, printable
-from raftcluster.transport.ports import Links
+from raftcluster.transport.ports import Address, Links
 
 log = logging.getLogger("raftcluster.cluster")
 
@@ -34,7 +40,18 @@ STATEMENT: Final = "statement"
 CONTEXT: Final = "raftcluster-recovered-v1"
 LOOK_SECONDS: Final = 2.0
 """A member without a link at two looks in a row is asked."""
-RETRY_SECONDS: Final = 60.0
+RETRY_SECONDS: Final = 5.0
+"""A host is asked again after this time, for which two clusters that reach each other may both accept changes."""
+GIVEN_UP: Final = "given_up"
+"""This field of `recovered_from` in node.json has the addresses of the other members, by their names.
+
+It is empty after a recovery that was forced beside a running majority, which is meant to go on. The greeting's field of
+this name says whether it has any.
+"""
+GIVEN_UP_DAYS: Final = 90
+"""The members that were given up are expected back for this many days. No certificate is valid for longer."""
+RECOVERED_MEMBERS: Final = "recovered_members"
+"""This field of node.json keeps what the inquiry has found, so that a restart does not make the node accept changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,29 +97,74 @@ class RecoveryStatement:
         return pack([CONTEXT, *astuple(self)])
 
 
-def public_statement(path: Path) -> dict[str, bytes]:
-    """The part of the greeting with the statement of the node in the data directory `path`; empty when it has none."""
+def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
+    """Return the greeting's fields about a recovery in the data directory `path`, if any. `node` is its node.json."""
     file = path / STATEMENT
-    return {STATEMENT: file.read_bytes()} if file.exists() else {}
+    if not file.exists():
+        return {}
+    return {STATEMENT: file.read_bytes(), GIVEN_UP: bool(node.get("recovered_from", {}).get(GIVEN_UP))}
+
+
+def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Address]:
+    """Return the members that this node's recovery has given up, and that have not joined since, by their names."""
+    recovery = node.get("recovered_from", {})
+    if time.time() > recovery.get("decided_at", 0) + GIVEN_UP_DAYS * 86_400:
+        return {}
+    joined = {(each.host, each.port) for each in view.members.values()}
+    addresses = {name: (host, port) for name, (host, port) in recovery.get(GIVEN_UP, {}).items()}
+    return {name: address for name, address in addresses.items() if address not in joined}
+
+
+class _RecoveredMember(NamedTuple):
+    """A member that has proven that it belongs to another cluster."""
+
+    name: str
+    cluster_id: str
+    """The id of the cluster that it was recovered as."""
+    has_given_up: bool
+    """True unless its operator has asked for two clusters."""
 
 
 class RecoveryInquiry(Background):
     """Asks members without a link for a recovery statement, over an unauthenticated connection.
 
+    It also asks the hosts that should be members which cluster they run: those that are listed or were given up.
+
     Thread: its own, which may wait for hosts that do not answer.
     """
 
-    def __init__(self, host: Host, links: Links, *, look_s: float = LOOK_SECONDS) -> None:
-        super().__init__(f"inquiry-{host.name}", first_pause=look_s, postpone_seconds=look_s)
+    def __init__(
+        self,
+        host: Host,
+        links: Links,
+        directory: DataDirectory,
+        quorum: Callable[[], Quorum],
+        suspend: Callable[[str], None],
+        listed: Mapping[str, Address],
+        *,
+        look_s: float = LOOK_SECONDS,
+    ) -> None:
+        """`suspend` gets the reason for which the node must accept no changes, or "". `listed` is the roster."""
+        super().__init__(f"inquiry-{host.name}", postpone_seconds=look_s)
         self._host = host
         self._links = links
+        self._directory = directory
+        self._node = directory.read_node()
+        self._quorum = quorum
+        self._suspend = suspend
+        self._listed = listed
         self._look_s = look_s
-        self._unlinked: set[str] = set()
-        self._asked: dict[str, float] = {}
-        self._recovered: dict[str, tuple[str, RecoveryStatement]] = {}
-        """Members that belong to another cluster: node id -> name, statement."""
+        self._due: dict[str, float] = {}
+        """The monotonic time of the next question, by the id of a member or the name of another host."""
+        self._recovered = {
+            node_id: _RecoveredMember(*each) for node_id, each in self._node.get(RECOVERED_MEMBERS, {}).items()
+        }
+        """The members that belong to another cluster, by their ids."""
+        self._can_remove = False
+        """True if this cluster has the quorum to remove a member."""
         self._other_clusters: dict[str, str] = {}
-        """Members at whose address another cluster answers, by its own word: node id -> text."""
+        """A text for each host at which another cluster answers, by its own word. The keys are those of `_due`."""
+        suspend(self._reason_to_suspend())
         self._abort: Callable[[], None] = lambda: None
 
     def close(self) -> None:
@@ -113,22 +175,31 @@ class RecoveryInquiry(Background):
 
     def troubles(self) -> dict[str, str]:
         """Alarms by code. Thread: any."""
-        other_clusters = (
-            {"other-cluster": "; ".join(sorted(self._other_clusters.values()))} if self._other_clusters else {}
-        )
-        if not self._recovered:
-            return other_clusters
-        found = [
-            f"{name} has left this cluster: after a lost quorum it was recovered as cluster "
-            f"{statement.cluster!r} ({statement.cluster_id})"
-            for _, (name, statement) in sorted(self._recovered.items())
-        ]
-        return other_clusters | {
-            "recovered": f"{'; '.join(found)}. This node still belongs to the old cluster. "
-            "To move it to the recovered cluster, invite it there and run raftcluster rejoin --invited ADDRESS here, "
-            "or join with an empty data directory. "
-            "To keep the old cluster instead, remove the recovered member here with raftcluster members remove"
+        alarms = {
+            "other-cluster": "; ".join(sorted(filter(None, self._other_clusters.copy().values()))),
+            "recovered": self._recovered_alarm(),
         }
+        return {code: text for code, text in alarms.items() if text}
+
+    def _recovered_alarm(self) -> str:
+        recovered = sorted(self._recovered.values())
+        if not recovered:
+            return ""
+        found = [
+            f"{each.name} has left this cluster: it was recovered as cluster {each.cluster_id}" for each in recovered
+        ]
+        other = recovered[0].name
+        me = self._host.name
+        effect = ", and accepts no changes" if self._reason_to_suspend() else ""
+        keep = f"run raftcluster members remove {other}" if self._can_remove else "stop it and run raftcluster recover"
+        return (
+            f"{'; '.join(found)}. {me} still belongs to the old cluster{effect}. {_way_to_move(me, other)}. "
+            f"To keep the data of {me} instead, {keep} there, and let {other} rejoin"
+        )
+
+    def _reason_to_suspend(self) -> str:
+        names = ", ".join(sorted(each.name for each in self._recovered.values() if each.has_given_up))
+        return names and f"{self._host.name} accepts no changes, because {names} was recovered as a new cluster"
 
     def _step(self) -> float:
         view = self._host.query("cluster", ClusterView.read)
@@ -139,42 +210,85 @@ class RecoveryInquiry(Background):
     def _look(self, view: ClusterView, cluster_id: str) -> None:
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: each for node_id, each in view.live().items() if node_id not in linked}
-        self._recovered = {node_id: each for node_id, each in self._recovered.items() if node_id in missing}
-        self._other_clusters = {node_id: each for node_id, each in self._other_clusters.items() if node_id in missing}
-        self._asked = {node_id: at for node_id, at in self._asked.items() if node_id in missing}
+        outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
+        outside |= given_up_members(self._node, view)
+        self._keep({node_id: each for node_id, each in self._recovered.items() if node_id in missing})
+        if missing:
+            quorum = self._quorum()
+            away = view.away(quorum.voters)
+            self._can_remove = quorum.has_quorum() and not away
+            for member in away:  # Its partner needs no link to accept changes, so it asks at once.
+                self._due.setdefault(member.node_id, 0.0)
         now = time.monotonic()
-        for node_id, member in sorted(missing.items()):
-            due = now - self._asked.get(node_id, -RETRY_SECONDS) >= RETRY_SECONDS
-            if node_id in self._unlinked and due and not self._closed.is_set():
-                self._asked[node_id] = now
-                self._ask(member, cluster_id)
-        self._unlinked = set(missing)
+        self._due = {key: self._due.get(key, now + self._look_s) for key in [*missing, *outside]}
+        self._other_clusters = {key: text for key, text in self._other_clusters.items() if key in self._due}
+        for key, due in self._due.items():
+            if due <= now and not self._closed.is_set():
+                self._due[key] = now + RETRY_SECONDS
+                if key in missing:
+                    self._other_clusters[key] = self._ask(missing[key], cluster_id)
+                else:
+                    self._other_clusters[key] = self._ask_outsider(key, outside[key], cluster_id)
 
-    def _ask(self, member: Member, cluster_id: str) -> None:
-        other_clusters = {node_id: text for node_id, text in self._other_clusters.items() if node_id != member.node_id}
+    def _keep(self, recovered: dict[str, _RecoveredMember]) -> None:
+        if recovered != self._recovered:
+            self._recovered = recovered
+            self._suspend(self._reason_to_suspend())
+            if recovered:
+                log.warning("%s", self._recovered_alarm())
+            self._directory.update_node(**{RECOVERED_MEMBERS: recovered})
+
+    def _ask(self, member: Member, cluster_id: str) -> str:
+        """Keep a member's statement. Return a text if another cluster answers in its place without one."""
+        greeting = self._greeting_of_other_cluster((member.host, member.port), cluster_id)
+        if greeting is None:
+            return ""
+        if statement := RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins):
+            found = _RecoveredMember(member.name, statement.cluster_id, greeting.get(GIVEN_UP) is True)
+            self._keep({**self._recovered, member.node_id: found})
+            return ""
+        if self._recovered:  # The member has followed the recovered one, so that cluster is no mistake.
+            return ""
+        return (
+            f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. "
+            f"If that cluster was made by mistake, run raftcluster destroy on that host; "
+            f"{emptied_remedy(member.name)}"
+        )
+
+    def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
+        """Return a text if a host that should be a member runs another cluster."""
+        greeting = self._greeting_of_other_cluster(address, cluster_id)
+        if greeting is None:
+            return ""
+        me = self._host.name
+        if greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id"):
+            return f"{name} still runs the cluster from which {me} was recovered. {_way_to_move(name, me)}"
+        if name not in self._listed and STATEMENT not in greeting:  # The host was put to another use.
+            return ""
+        return (
+            f"{name} should be a member, but runs another cluster ({printable(greeting['cluster'])[:64]}). "
+            "Choose the cluster whose data you keep, invite the other hosts there, and run "
+            "raftcluster rejoin --invited ADDRESS on each"
+        )
+
+    def _greeting_of_other_cluster(self, address: Address, cluster_id: str) -> dict[str, Value] | None:
+        """Return the greeting at an address, unless the host is silent, empty, or of this cluster."""
         try:
-            stream = dial_untrusted(
-                (member.host, member.port), origin=self._links.address[0], on_connecting=self._on_opened
-            )
+            stream = dial_untrusted(address, origin=self._links.address[0], on_connecting=self._on_opened)
         except RaftclusterError as error:
-            log.debug("%s does not answer: %s", member.name, error)
-            self._other_clusters = other_clusters
-            return
-        greeting = stream.greeting
+            log.debug("%s:%s does not answer: %s", *address, error)
+            return None
         stream.close()
-        statement = RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins)
-        if statement is None and greeting["cluster"] not in (cluster_id, NO_CLUSTER):  # An empty host replaces itself.
-            other_clusters[member.node_id] = (
-                f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. "
-                f"If that cluster was made by mistake, run raftcluster destroy on that host; "
-                f"{emptied_remedy(member.name)}"
-            )
-        self._other_clusters = other_clusters
-        if statement is not None and member.node_id not in self._recovered:
-            self._recovered = {**self._recovered, member.node_id: (member.name, statement)}
-            log.warning("%s", self.troubles()["recovered"])
+        return None if stream.greeting["cluster"] in (cluster_id, NO_CLUSTER) else stream.greeting
 
     def _on_opened(self, abort: Callable[[], None]) -> None:
         self._abort = abort
         if self._closed.is_set():
             abort()
+
+
+def _way_to_move(name: str, recovered: str) -> str:
+    return (
+        f"To move {name} to the recovered cluster, run raftcluster invite {name} on {recovered}, then stop {name} and "
+        "run raftcluster rejoin --invited ADDRESS there, which sets its later changes aside"
+    )

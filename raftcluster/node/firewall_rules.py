@@ -14,6 +14,7 @@ from raftcluster.internal.host import Host
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import Invitation, Member
+from raftcluster.membership.recovery_statement import given_up_members
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.membership.tombstone import archives
 from raftcluster.storage.directory import DataDirectory
@@ -58,7 +59,7 @@ def firewall_reconciler(
             members={each.node_id: each.host for each in others},
             links={peer: _without_port(link.address) for peer, link in links.links().items()},
             invited=_invited_hosts(view, invitations),
-            former=_former_hosts(directory),
+            former=_former_hosts(directory) | {given_up for given_up, _ in given_up_members(facts, view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
         )

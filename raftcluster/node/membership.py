@@ -7,6 +7,7 @@ from typing import Any
 
 from raftcluster.config.api import Config
 from raftcluster.config.rules import override
+from raftcluster.extension import RecordedFiles
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal.background import Background
@@ -48,6 +49,7 @@ class NodeMembership:
         roster: Roster | None,
         nft: Nft | None,
         sign: Signer | None,
+        recorded_files: Sequence[RecordedFiles],
         destroy_notes: Callable[[], Sequence[str]],
         prepare_report: Callable[[], bool],
         catching_up: Callable[[], Sequence[str]],
@@ -76,7 +78,9 @@ class NodeMembership:
         # Operators and programs call these APIs.
         voters = EngineVoters(host)
         resolve = invitation_resolver(facts)
-        self.members = Members(host, resolve, voters.quorum, self._on_moved, features, self._on_renaming)
+        self.members = Members(
+            host, resolve, voters.quorum, self._on_moved, features, self._on_renaming, recorded_files
+        )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)
 
@@ -117,7 +121,9 @@ class NodeMembership:
         self._firewall = firewall_reconciler(
             host, mesh, directory, facts, keystore, storage.recorder, nft, self.reconciler.address, roster
         )
-        self._inquiry = RecoveryInquiry(host, mesh)
+        self._inquiry = RecoveryInquiry(
+            host, mesh, directory, voters.quorum, replication.replica.suspend, roster.hosts if roster else {}
+        )
 
     def threads(self) -> list[Background]:
         """Return the parts that have a thread, in the order in which they start. The mesh must listen by now."""

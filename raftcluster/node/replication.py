@@ -75,7 +75,7 @@ class Replication:
             "messages": list(messages.ADDED),
             **introduction,
             **self.machines_hello,
-            **public_statement(directory.path),
+            **public_statement(directory.path, facts),
             **arbiter_hello(facts),
             **mail_field(has_mail(facts)),
         }

@@ -123,8 +123,11 @@ class RemoteMembers(ApiPart):
         """
 
     @CALLS.declared("members.remove")
-    def remove(self, name: str, *, reason: str = "", author: str = "") -> Value:
-        """Remove a member, whether it is up or down. Wait until it is removed, and return its record."""
+    def remove(self, name: str, *, force: bool = False, reason: str = "", author: str = "") -> Value:
+        """Remove a member, whether it is up or down. Wait until it is removed, and return its record.
+
+        Without `force`, a running member is not removed while it has the only copies of files, such as held messages.
+        """
 
     @CALLS.declared("members.replace", _replace)
     def replace(
@@ -134,10 +137,11 @@ class RemoteMembers(ApiPart):
         ttl_s: float = HOUR,
         addresses: Sequence[str] = (),
         *,
+        force: bool = False,
         reason: str = "",
         author: str = "",
     ) -> Value:
-        """Remove the member `old` and invite the host `new`. The other arguments and the result are as for `invite`."""
+        """Remove the member `old` and invite the host `new`. `force` is as for `remove`, the rest as for `invite`."""
 
     @CALLS.declared("members.move")
     def move(self, name: str, host: str, port: int, *, reason: str = "", author: str = "") -> Value:

@@ -115,6 +115,27 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
         node.stop()
 
 
+def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
+    first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
+    first.said("init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address)
+    first.serve()
+    second.join(first)
+    second.serve()
+    settle([first.directory, second.directory])
+    first.stop()
+    second.stop()
+    first.said("recover", "--confirm", "e2e")
+    first.serve()
+    eventually(lambda: first.asked("status")["firewall"], what="the table is that of the new cluster")
+    second.serve()
+    eventually(lambda: "recovered" in second.asked("status")["alarms"])
+    assert "accepts no changes" in second.command("config", "set", "a/b", "2").stderr
+    eventually(lambda: "other-cluster" in first.asked("status")["alarms"])
+    assert not connects(four, STRANGER, 1)
+    for node in (first, second):
+        node.stop()
+
+
 def test_the_remedy_for_iptables_outlasts_a_restore_and_opens_no_other_port(four: Hosts, tmp_path: Path) -> None:
     def root(command: str) -> str:
         done = four.run(1, "sh", "-ec", command)

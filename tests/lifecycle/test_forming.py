@@ -21,7 +21,6 @@ from raftcluster import Refusal, Rejected, Roster, Service, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter, protocol
 from raftcluster.membership.joining import join
-from raftcluster.membership.recovery_statement import RecoveryInquiry
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER
@@ -116,9 +115,9 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     hosts.logged("the former mx1 is replaced when it has been away for 60 s")
     member = hosts.services[2].node
     assert not hosts.has_node(1) and member.members.get("mx1").node_id == former
-    inquiry = RecoveryInquiry(member._runtime, member.mesh)
-    inquiry._ask(member.members.get("mx1"), cluster)
-    assert inquiry.troubles() == {}, "an empty host is no other cluster"
+    assert member._membership._inquiry._ask(member.members.get("mx1"), cluster) == "", (
+        "an empty host is no other cluster"
+    )
     monkeypatch.setattr(inviter, "REPLACE_SECONDS", 0)
     assert hosts.formed() == cluster
     node = hosts.services[1].node
@@ -165,6 +164,42 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
     hosts.start(1, observers=observers)
     hosts.logged("for mx2: it is a member without a quorum")
     assert not hosts.has_node(1)
+
+
+@pytest.mark.parametrize("has_marks", [False, True], ids=["rebuilt", "emptied"])
+def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(hosts: Hosts, has_marks: bool) -> None:
+    observers = [hosts.peers.pop()]
+    hosts.start(1, 2, observers=observers)
+    hosts.formed()
+    hosts.services[1].node.config.set("kept", b"yes")
+    hosts.start(3, observers=observers)
+    eventually(lambda: run(hosts.folder / "mx3", "config", "get", "kept").returncode == 0)
+    for number in (1, 2):
+        hosts.empty(number)
+        if not has_marks:
+            (hosts.folder / f"mx{number}.member").unlink()
+    hosts.start(2, observers=observers)
+    eventually(lambda: "for mx3: " in run(hosts.folder / "mx2", "status").stderr, what="mx2 has heard of the observer")
+
+    hosts.stop(2, 3)
+    hosts.start(1, 2, observers=observers)
+    reason = "it was a member" if has_marks else "it has heard that the observer mx3 has the data"
+    eventually(lambda: f"for mx2: {reason}" in run(hosts.folder / "mx1", "status").stderr)
+    recovered = raftcluster.backup.recover(hosts.folder / "mx3", confirm="mail")
+    hosts.start(3, observers=observers)
+    assert hosts.formed() == recovered.cluster_id
+    assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
+
+
+def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
+    observers = [hosts.peers[1]]
+    del hosts.peers[1:]
+    raftcluster.init(hosts.folder / "mx2", cluster="mail", node="mx2", listen=observers[0].removeprefix("mx2="))
+    hosts.start(1, observers=observers)
+    hosts.formed()
+    hosts.start(2, observers=observers)
+    alarm = eventually(lambda: hosts.services[1].node.status()["alarms"].get("other-cluster"))
+    assert "mx2 should be a member, but runs another cluster" in alarm
 
 
 def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> None:

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable
 from dataclasses import astuple, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from raftcluster.errors import LinkRefused, Rejected, StorageFailed, StorageFull
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.membership import decisions
 from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.recovery_statement import RecoveryStatement
+from raftcluster.membership.recovery_statement import RecoveryInquiry, RecoveryStatement
 from raftcluster.storage import segment
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.log import LogStore
@@ -31,6 +32,12 @@ from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+
+
+@pytest.fixture(autouse=True)
+def quick_inquiry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
+    monkeypatch.setattr("raftcluster.membership.recovery_statement.RETRY_SECONDS", 0.5)
 
 
 class Lost:
@@ -154,10 +161,16 @@ def test_former_members_report_that_the_survivor_was_recovered(template: Lost, t
     with Node.open(paths[template.survivor], machines=[Counter()]) as recovered:
         with Node.open(paths[template.others[0]], machines=[Counter()], ready_seconds=0) as old:
             alarm = eventually(lambda: old.status()["alarms"].get("recovered"))
-            assert template.name in alarm and done.cluster_id in alarm and "empty data directory" in alarm
+            assert template.name in alarm and done.cluster_id in alarm and "rejoin --invited" in alarm
             assert old.mesh.links() == {} and recovered.mesh.links() == {}
             with Node.open(paths[template.others[1]], machines=[Counter()], ready_seconds=60.0) as third:
-                assert third.propose("counter", "a") == 21, "the former cluster still has a majority"
+                eventually(lambda: f"members remove {template.name}" in third.status()["alarms"].get("recovered", ""))
+                for node in (old, third):
+                    with pytest.raises(Unavailable, match="accepts no changes"):
+                        node.propose("counter", "a")
+                third.members.remove(template.name)
+                eventually(lambda: not third._replica._suspension, what="the operator has chosen the former cluster")
+                assert third.propose("counter", "a") == 21
                 assert len(third.mesh.links()) == 1 and recovered.mesh.links() == {}
         token = str(recovered.members.invite(f"mx{template.others[0]}"))
         raftcluster.join(
@@ -191,6 +204,7 @@ def test_recovery_is_refused_while_a_majority_answers(template: Lost, tmp_path: 
             assert done.cluster_id != template.former
             with Node.open(here, machines=[Counter()]) as recovered:
                 assert recovered.propose("counter", "a") == 21, "`force` makes a second cluster"
+                eventually(lambda: "recovered" in one.status()["alarms"])
                 assert one.propose("counter", "a") == 22
                 assert recovered.mesh.links() == {}
 

@@ -61,7 +61,7 @@ class WantedRules:
     invited: Mapping[str, int] = field(default_factory=dict)
     """Name or address -> remaining seconds of the invite."""
     former: frozenset[str] = frozenset()
-    """Members of a destroyed cluster, which may ask for its tombstone."""
+    """Members of a destroyed or recovered cluster, which may ask for its tombstone or the recovery statement."""
     moved: frozenset[str] = frozenset()
     """New places of members whose change of address is not committed yet."""
     listed: frozenset[str] = frozenset()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -111,6 +111,15 @@ class StoppedNode(Closing):
 
     def view(self) -> ClusterView:
         return ClusterView.read(self.applier.tables("cluster"), self.applier.stamp)
+
+    def rows(self, name: str) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys and values of the table with the name `MACHINE.TABLE`."""
+        machine, _, table = name.partition(".")
+        start = b""
+        while rows := self.applier.tables(machine).scan(table, start):
+            yield from rows
+            last_key, _ = rows[-1]
+            start = last_key + b"\0"
 
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:
         """Write the state as that of the cluster that `genesis` creates, with `node_id` as its only voter.

@@ -21,7 +21,7 @@ import logging
 import os
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -43,9 +43,10 @@ from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import majority
 from raftcluster.membership.node_record import has_mail
+from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_nothing_lost
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
-from raftcluster.membership.recovery_statement import STATEMENT, RecoveryStatement
+from raftcluster.membership.recovery_statement import GIVEN_UP, RECOVERED_MEMBERS, STATEMENT, RecoveryStatement
 from raftcluster.membership.tables import ClusterView
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
@@ -61,10 +62,14 @@ _DECISION: Final[dict[str, type]] = {
     "revision": int,
     "removed": list,
     "observers": list,
+    GIVEN_UP: dict,
     "decided_at": int,
     "why": list,
 }
-"""The fields of recover.json. "why" is [author, reason]. Files of earlier versions lack it, and "observers"."""
+"""The fields of recover.json. "why" is [author, reason]. Earlier versions lack it, "observers" and `GIVEN_UP`."""
+
+_Answers = dict[str, OnlyThere | None]
+"""The other members that answer, by their ids, each with the changes that it has and this node lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +135,7 @@ class Preview:
     unfinished: bool
     """Whether a recovery was begun here, and has to be completed by calling `backup.recover` again."""
     possible_loss: str = ""
-    """What a recovery loses if this node had given up its vote for a stop. Otherwise this is empty."""
+    """What a recovery loses if a running member is ahead, or this node had given up its vote. Else it is empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +159,7 @@ class Recovered:
     removed: list[str]
     """The names of the members that have to join again."""
     possible_loss: str = ""
-    """What was lost if this node had given up its vote for a stop. Otherwise this is empty."""
+    """What was lost if a running member was ahead, or this node had given up its vote. Else it is empty."""
     observers: list[str] = field(default_factory=list)
     """The names among `removed` that were observers. Invite them as observers, or they will vote."""
 
@@ -169,7 +174,7 @@ def preview(
 ) -> Preview:
     """Show what `backup.recover` would keep of the stopped node in `path`, without changing anything.
 
-    The call also connects to the other members, to see which of them still answer.
+    The call also connects to the other members, to see which of them still answer, and have later changes.
 
     Args:
         path: The data directory of a surviving node.
@@ -193,7 +198,7 @@ def preview(
             view = state.view()
             facts = _facts(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
-            answering = _answering(view, facts.cluster_id, node)
+            answering = _ask_members(directory, state, node)
             members = []
             for each in sorted(view.live().values(), key=lambda member: member.name):
                 here = each.node_id == me
@@ -218,7 +223,7 @@ def preview(
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),
                 (directory.path / RECOVER).exists(),
-                _possible_loss(view, state, me),
+                _possible_loss(state, me, answering),
             )
 
 
@@ -246,8 +251,8 @@ def recover(
         confirm: The name of the cluster, as a guard against mistakes.
         machines, extensions, features: They have the same meaning as for `backup.preview`.
         outlet: The system log that gets the event of the recovery, as for `Node.open`.
-        force: If true, recover even though so many voters answer that they form a majority with this node. A node that
-            has lost its certificate does not need this.
+        force: If true, recover even though so many voters answer that they form a majority with this node, or a member
+            that answers has later changes. A node that has lost its certificate does not need this.
         reason, author: Why the cluster is recovered, and by whom. Both are recorded in the audit trail.
 
     Returns:
@@ -256,7 +261,8 @@ def recover(
     Raises:
         Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority answers (`quorum-alive`), this
             node is the only voter (`quorum-not-lost`), it was removed (`removed`), it holds no state
-            (`nothing-to-recover`), or the cluster is being destroyed (`destroyed`).
+            (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that answers has later
+            changes (`only-there`).
         StorageRefusal, StorageFailed, DataVersion: The data cannot be used, as for `backup.preview`.
         StorageFull: The disk has no room for the new state.
         Refusal: The process that makes the certificates cannot be run.
@@ -265,8 +271,9 @@ def recover(
         node = directory.read_node()
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
         with StoppedNode(directory, everything, [node["founder"]], features) as state:
-            decision = _decide(directory, node, state, confirm, force, [author, reason])
-            possible_loss = _possible_loss(state.view(), state, node["node_id"])
+            answering = _ask_members(directory, state, node)
+            decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
+            possible_loss = _possible_loss(state, node["node_id"], answering)
             return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
 
 
@@ -282,7 +289,13 @@ def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
 
 
 def _decide(
-    directory: DataDirectory, node: dict[str, Any], state: StoppedNode, confirm: str, force: bool, why: list[str]
+    directory: DataDirectory,
+    node: dict[str, Any],
+    state: StoppedNode,
+    answering: _Answers,
+    confirm: str,
+    force: bool,
+    why: list[str],
 ) -> dict[str, Any]:
     """The stored decision, else a new one, which is checked and stored."""
     view = state.view()
@@ -311,7 +324,10 @@ def _decide(
         )
     keystore = Keystore(directory, facts.cluster_id, me)
     if not force and _has_certificate(keystore):
-        _check_quorum_lost(view, facts, state, node)
+        _check_quorum_lost(view, facts, state, me, answering)
+        if later := _later_changes(answering):
+            check_nothing_lost(later, f"stop {later[0].member} and run raftcluster recover there instead")
+    is_second_cluster = _is_majority(answering.keys() | {me}, _needed_voters(view, state))
     others = [each for each in view.live().values() if each.node_id != me]
     decision = {
         "cluster_id": str(uuid.uuid4()),
@@ -320,6 +336,7 @@ def _decide(
         "revision": max(view.revision, keystore.trust().revision) + 1,
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
+        GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
         "decided_at": int(time.time()),
         "why": why,
     }
@@ -333,7 +350,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
     stored = read_object(file)
     if stored is None:
         return None
-    decision = {"why": ["", ""], "observers": [], **stored}
+    decision = {"why": ["", ""], "observers": [], GIVEN_UP: {}, **stored}
     try:
         if any(type(decision[name]) is not kind for name, kind in _DECISION.items()):
             raise ValueError("a field is of another kind")
@@ -358,7 +375,17 @@ def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
     return {*state.voters, *(each.node_id for each in view.away(state.voters))}
 
 
-def _possible_loss(view: ClusterView, state: StoppedNode, me: str) -> str:
+def _later_changes(answering: _Answers) -> list[OnlyThere]:
+    """Return the changes that this node lacks, beginning with the member that has the most."""
+    return sorted(filter(None, answering.values()), key=lambda each: (-each.number, each.member))
+
+
+def _possible_loss(state: StoppedNode, me: str, answering: _Answers) -> str:
+    losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
+    return "; ".join(filter(None, losses))
+
+
+def _loss_since_stop(view: ClusterView, state: StoppedNode, me: str) -> str:
     """Return what a recovery here may lose because this node had given up its vote, or "" if it had not."""
     if me not in [each.node_id for each in view.away(state.voters)]:
         return ""
@@ -371,11 +398,17 @@ def _possible_loss(view: ClusterView, state: StoppedNode, me: str) -> str:
     )
 
 
-def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any]) -> None:
+def _is_majority(members: Collection[str], voters: set[str]) -> bool:
+    return len(voters.intersection(members)) >= majority(len(voters))
+
+
+def _check_quorum_lost(
+    view: ClusterView, facts: ClusterFacts, state: StoppedNode, me: str, answering: _Answers
+) -> None:
     """Raise `Rejected` if so many voters answer that they form a majority with this node."""
     voters = _needed_voters(view, state)
-    alive = _answering(view, facts.cluster_id, node) & voters
-    if len((alive | {node["node_id"]}) & voters) > len(voters) / 2:
+    alive = answering.keys() & voters
+    if _is_majority(alive | {me}, voters):
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",
@@ -388,24 +421,28 @@ def _check_quorum_lost(view: ClusterView, facts: ClusterFacts, state: StoppedNod
         )
 
 
-def _answering(view: ClusterView, cluster_id: str, node: dict[str, Any]) -> set[str]:
-    """Return the ids of the other members at whose addresses a node of this cluster answers.
+def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, Any]) -> _Answers:
+    """Ask all other members at once whether they still run this cluster, and what exists only there."""
+    view = state.view()
+    cluster_id = _facts(directory, view).cluster_id
+    keystore = Keystore(directory, cluster_id, node["node_id"])
+    origin, _ = node["listen"]
+    last_index, _ = state.last
 
-    All members are tried concurrently.
-    """
-
-    def answers(member: Member) -> bool:
+    def ask(member: Member) -> _Answers:
         try:
-            stream = dial_untrusted((member.host, member.port), origin=node["listen"][0])
+            stream = dial_untrusted((member.host, member.port), origin=origin)
         except RaftclusterError as error:
             log.info("no answer from %s:%s: %s", member.host, member.port, error)
-            return False
+            return {}
         stream.close()
-        return bool(stream.greeting.get("cluster") == cluster_id)
+        if stream.greeting.get("cluster") != cluster_id:
+            return {}
+        return {member.node_id: changes_only_on(member, stream.greeting, keystore, origin, last_index)}
 
     others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     with ThreadPoolExecutor(max(1, len(others))) as pool:
-        return {each.node_id for each, found in zip(others, pool.map(answers, others), strict=True) if found}
+        return {node_id: later for answer in pool.map(ask, others) for node_id, later in answer.items()}
 
 
 def _carry_out(
@@ -435,8 +472,14 @@ def _carry_out(
         "cluster_id": facts.cluster_id,
         "cluster": facts.name,
         "founder": me,
-        "recovered_from": {"cluster_id": former.cluster_id, "decided_at": decision["decided_at"], "index": index},
+        "recovered_from": {
+            "cluster_id": former.cluster_id,
+            "decided_at": decision["decided_at"],
+            "index": index,
+            GIVEN_UP: decision[GIVEN_UP],
+        },
     }
+    about.pop(RECOVERED_MEMBERS, None)
     directory.write_node(about)
     keystore.keep(StoredTrust(revision, generation, (generation,), {}))
     keystore.forget(keystore.on_disk() - {generation})

@@ -53,7 +53,7 @@ from raftcluster.transport.stream import Stream
 FORMING_RETRY_SECONDS: Final = 5.0
 """An empty host waits this long before it asks a peer that has refused it, because a member logs each refusal."""
 OBSERVERS_ANSWER_SECONDS: Final = 2.0
-"""A host that could found the cluster gives the observers this long to say that they are members of one."""
+"""A voter that finds no member among the voters gives the observers this long to say that they are members."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
 """The pause after a failed join doubles with each failure, up to this long."""
 FORMING_LOG_SECONDS: Final = 60.0
@@ -234,15 +234,18 @@ class EmptyHost:
         return self._tombstone() or self._mark.reason_not_to_found(self._roster.name)
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
-        """Yield the answers of all other voters, and before a founding those of the observers that are members."""
+        """Yield the answers of all other voters. If none is a member, a voter adds those of the observers that are."""
         voters = self._roster.voters
-        may_found = voters[0] == self._name
+        has_member = False
         for name, answer in self._ask_all({*voters} - {self._name}, math.inf):
-            may_found &= answer.state == EMPTY
+            has_member |= answer.state == MEMBER
             yield name, answer
-        if may_found:
-            answers = self._ask_all(self._roster.observers, OBSERVERS_ANSWER_SECONDS)
-            yield from ((name, answer) for name, answer in answers if answer.state == MEMBER)
+        if has_member or self._name not in voters:
+            return
+        for name, answer in self._ask_all(self._roster.observers, OBSERVERS_ANSWER_SECONDS):
+            if answer.state == MEMBER:
+                self._mark.note_observer(self._roster.name, name)
+                yield name, answer
 
     def _ask_all(self, names: Collection[str], seconds: float) -> Iterator[tuple[str, FormingAnswer]]:
         """Ask these hosts at once, and yield the answers that arrive within about `seconds`."""

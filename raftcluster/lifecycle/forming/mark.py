@@ -1,6 +1,7 @@
 """The mark: a file outside a data directory, which says that the directory has had a member of a cluster.
 
 An empty directory alone does not show whether its host is new, was emptied, or has started without its volume.
+An empty host that hears from an observer with the cluster's data writes a mark too, since the observer may stop.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ class Mark:
             self.file = Path(self._folder, f"{self._directory.name}-{digest}.member")
         self.failure = ""
         """Why the last `write` has failed, with the remedy; it is empty if it has not."""
+        self._unwritten: dict[str, Any] | None = None
+        """The content that `note_observer` could not write. It counts for as long as this process runs."""
 
     @classmethod
     def of_node(cls, path: str | os.PathLike[str], node: Mapping[str, Any]) -> Mark:
@@ -55,8 +58,18 @@ class Mark:
         except RaftclusterError:  # Opening the node reports what is wrong with its directory.
             return
         content = {"cluster": node["cluster"], "directory": str(self._directory), "volume": self._volume()}
-        if self._read() == content:
-            return
+        if self._read() != content:
+            self._store(content)
+
+    def note_observer(self, cluster: str, observer: str) -> None:
+        """Mark the empty directory, because this observer has answered as a member of the cluster."""
+        if not self.reason_not_to_found(cluster):
+            content = {"cluster": cluster, "directory": str(self._directory), "observer": observer}
+            self._store(content)
+            self._unwritten = content if self.failure else None
+
+    def _store(self, content: Mapping[str, Any]) -> None:
+        self.failure = ""
         try:
             with refusals(self.file):
                 self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -77,9 +90,15 @@ class Mark:
 
     def reason_not_to_found(self, cluster: str) -> str:
         """Return why this host must not take part in founding a cluster of this name, or "" if it may."""
-        content = self._read()
+        content = self._unwritten or self._read()
         if content is None or content.get("cluster", cluster) != cluster:
             return ""
+        if observer := content.get("observer"):
+            forget = "restart the service" if self._unwritten else f"delete {self.file}"
+            return (
+                f"it has heard that the observer {observer} has the data of cluster {cluster} (run raftcluster recover "
+                f"on {observer}, and start it; to found an empty cluster, {forget} there)"
+            )
         return (
             f"it was a member of cluster {cluster}, and {self._directory} is empty (bring its data back, start a "
             f"member, or restore a backup on one host; to found an empty cluster, delete {self.file} there)"

@@ -12,6 +12,7 @@ from raftcluster import codec
 from raftcluster.errors import Unavailable
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.host import Host
+from raftcluster.mail.quarantine.census import Census
 from raftcluster.mail.quarantine.machine import MESSAGES, NAME, Content, UnknownMessage, read_message
 from raftcluster.mail.quarantine.store import MessageStore
 
@@ -28,10 +29,11 @@ class MessageFiles(RecordedFiles):
     def __init__(self, folder: str) -> None:
         self._folder = folder
 
-    def open(self, host: Host, held_mail: HeldMail | None) -> None:
-        """Join this to a node, which has no `held_mail` if it runs without the quarantine. `restore` needs neither."""
+    def open(self, host: Host, held_mail: HeldMail | None, census: Census) -> None:
+        """Join this to a node, which has no `held_mail` if it runs without the quarantine. `restore` needs no node."""
         self._host = host
         self._held_mail = held_mail
+        self._census = census
 
     def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
         *fields, _seal = codec.unpack(value)
@@ -53,6 +55,9 @@ class MessageFiles(RecordedFiles):
         except UnknownMessage:
             return False
         return True
+
+    def count_only_on(self, node_id: str) -> int:
+        return self._census.count_only_on(node_id)
 
     def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
         store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.

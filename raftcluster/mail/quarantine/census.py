@@ -6,9 +6,11 @@ Any member can take it, also one that runs no quarantine. It goes page by page, 
 from __future__ import annotations
 
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -18,7 +20,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
-from raftcluster.mail.quarantine.copies import STREAM, Copies, FileState, ask_for_states
+from raftcluster.mail.quarantine.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
 from raftcluster.mail.quarantine.store import is_id
 
@@ -30,6 +32,8 @@ _PAGE_FILE_BYTES: Final = 256 * MIB
 """A page ends when its messages are this large, so that a slow disk reads them within the time of a call."""
 _ROWS: Final = 200
 """This many records are read at once on the tick thread."""
+READING_SECONDS: Final = 15.0
+"""Before a removal, the hosts read their files for this long. Of the rest, they only say whether they have them."""
 
 _States = Mapping[str, Sequence[FileState] | None]
 """The state of each message's file by the host's name, or None for a host that has not answered."""
@@ -102,6 +106,42 @@ class Census:
             return None
         states = self._ask_all([message.content])
         return {name: answer[0] if answer else "no answer" for name, answer in sorted(states.items())}
+
+    def count_only_on(self, node_id: str) -> int:
+        """Count the messages of which this member has a copy, and no other one that answers. Raises `Unavailable`."""
+        hosts = [] if self._copies is None else [self._host.id]
+        hosts += [peer for peer, link in self._links.links().items() if STREAM in link.hello.get("streams", ())]
+        if node_id not in hosts:
+            return 0
+        hosts.remove(node_id)
+        self._host.query(NAME, lambda tables, now: None, consistency="linearizable")
+        end_of_reading = time.monotonic() + READING_SECONDS
+        number = 0
+        after = b""
+        while True:
+            contents, after = self._read(after)
+            is_reading = time.monotonic() < end_of_reading
+            for host in hosts:
+                with suppress(RaftclusterError):
+                    contents = self._lacking(host, contents, is_reading)
+            number += len(contents)
+            with suppress(RaftclusterError):  # Unless it says otherwise, it may have all that the others lack.
+                number -= len(self._lacking(node_id, contents, is_reading))
+            if not after:
+                return number
+
+    def _lacking(self, host: str, contents: list[Content], is_reading: bool) -> list[Content]:
+        """Return the messages of which a host has no usable file. Raises the errors of a stream."""
+        if not contents:
+            return []
+        if host != self._host.id or self._copies is None:
+            ask = ask_for_states if is_reading else ask_for_presence
+            states = ask(self._links, host, contents)
+        elif is_reading:
+            states = [self._copies.check(each.reference, each.digest) for each in contents]
+        else:
+            states = [self._copies.presence(each.reference) for each in contents]
+        return [each for each, state in zip(contents, states, strict=True) if state in ("absent", "damaged")]
 
     def _read(self, after: bytes) -> tuple[list[Content], bytes]:
         contents: list[Content] = []

@@ -214,6 +214,10 @@ class Copies(Background):
             self.wake()
         return state
 
+    def presence(self, ident: str) -> FileState:
+        """Return whether this host has a file of a message, without reading it."""
+        return "unchecked" if ident in self._store else "absent"
+
     def damaged(self) -> Count:
         """Return the messages whose file was found damaged and could not be replaced. Never waits."""
         return count(self._damaged)
@@ -572,7 +576,12 @@ def ask_for_states(links: MemberLinks, peer: str, contents: Sequence[Content]) -
         answers = [_receive(stream, max(map(len, _ANSWERED_STATES))) for _ in contents]
     if all(each in _ANSWERED_STATES for each in answers):
         return [_ANSWERED_STATES[each] for each in answers]
-    with closing(links.open_stream(peer, STREAM)) as stream:  # The member runs version 0.2.
+    return ask_for_presence(links, peer, contents)  # The member runs version 0.2.
+
+
+def ask_for_presence(links: MemberLinks, peer: str, contents: Sequence[Content]) -> list[FileState]:
+    """Ask a member which of these messages it has a file of, unread. Raises the errors of a stream."""
+    with closing(links.open_stream(peer, STREAM)) as stream:
         stream.send([[each.reference, 1] for each in contents])
         return ["unchecked" if _receive(stream, 1) else "absent" for _ in contents]
 

@@ -82,7 +82,7 @@ class QuarantineExtension(Extension):
             lambda: {each.node_id: each.name for each in context.node.members.list()},
             self.held_mail.copies if self.held_mail else None,
         )
-        self._message_files.open(context.host, self.held_mail)
+        self._message_files.open(context.host, self.held_mail, self.census)
 
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:
         from raftcluster.mail.quarantine.held_mail import HeldMail  # It imports smtplib, which takes long.

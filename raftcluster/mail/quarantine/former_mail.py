@@ -2,7 +2,8 @@
 
 After a `restore` or a `recover`, a host may have files of mail that came later than the state from which the cluster
 was made. Without a record they would be deleted like discarded mail. They are moved to a folder of their own instead,
-and an alarm lasts until the administrator has emptied that.
+and an alarm lasts until the administrator has emptied that. If `rejoin` has saved the former cluster's record of a
+message, its envelope is written beside it.
 
 An id begins with the time of its message. So the later mail has the ids between the newest one that the cluster has
 inherited and its founding. A host that comes from another cluster may have gone on holding mail there, so the files
@@ -16,7 +17,7 @@ import math
 import os
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -28,9 +29,11 @@ from raftcluster.extension import NodeContext
 from raftcluster.internal.background import Background
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import id_at
-from raftcluster.mail.quarantine.machine import ID_BYTES, NAME, STATES
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
-from raftcluster.storage.directory import sync_directory
+from raftcluster.storage.directory import replace_file, sync_directory
+from raftcluster.storage.former_records import read_records
 
 FORMER_FOLDER: Final = "quarantine-former"
 LOOK_SECONDS: Final = 2.0
@@ -75,7 +78,8 @@ class FormerMail(Background):
         """Return the alarms by their codes. Never waits."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
-            "it cannot be released (deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files)"
+            "it cannot be released (deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files; "
+            "a file ID.envelope, if there is one, names the sender and the recipients)"
         )
         text = self._failure or (found if self._has_files else "")
         return {"quarantine-former": text} if text else {}
@@ -99,13 +103,24 @@ class FormerMail(Background):
 
     def _set_aside(self) -> None:
         inheritance = self._inheritance()
+        former: set[str] = set()
         with closing(self._store.walk()) as parts:
             for ids in parts:
-                self._set_aside_among(ids, inheritance)
+                former.update(self._former_among(ids, inheritance))
                 if self._closed.wait(_REST_SECONDS):
                     return
+        if not former:
+            return
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        sync_directory(self._folder.parent)
+        self._write_envelopes(former)
+        for ident in former:
+            if self._closed.is_set():
+                return
+            with suppress(FileNotFoundError):
+                self._move(self._store.folder / ident)
 
-    def _set_aside_among(self, ids: Sequence[str], inheritance: _Inheritance) -> None:
+    def _former_among(self, ids: Sequence[str], inheritance: _Inheritance) -> Iterator[str]:
         founding = id_at(inheritance.founded_at)
         end = max(founding, id_at(inheritance.changed_at))
         later = [ident for ident in ids if inheritance.newest < ident < end]
@@ -116,7 +131,7 @@ class FormerMail(Background):
                 with suppress(FileNotFoundError):
                     file = self._store.folder / ident
                     if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
-                        self._move(file)
+                        yield ident
 
     def _inheritance(self) -> _Inheritance:
         """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
@@ -136,14 +151,29 @@ class FormerMail(Background):
         self._context.local.put(_KEY, codec.pack(list(found)))
         return found
 
+    def _write_envelopes(self, ids: Collection[str]) -> None:
+        for key, record in read_records(self._context.directory, f"{NAME}.{MESSAGES}"):
+            if self._closed.is_set():
+                return
+            if key.hex() in ids and (text := _envelope_text(record)):
+                replace_file(self._folder / f"{key.hex()}.envelope", text)
+
     def _move(self, file: Path) -> None:
-        if not self._folder.exists():
-            self._folder.mkdir(mode=0o700)
-            sync_directory(self._folder.parent)
         shutil.move(file, self._folder / f"{file.name}.eml")
         self._has_files = True
         self._store.remove(file.name, written_before=math.inf)
         log.warning("message %s has no record in this cluster, and was moved to %s", file.name, self._folder)
+
+
+def _envelope_text(record: bytes) -> bytes:
+    """Return the sender and the recipients of a record as commands of SMTP, or nothing if it is damaged."""
+    try:
+        values, *_ = codec.unpack(record)
+        envelope = Envelope.of(values)
+    except (RaftclusterError, TypeError, ValueError):
+        return b""
+    recipients = [b"RCPT TO:<%s>\n" % each.address for each in envelope.recipients]
+    return b"".join([b"MAIL FROM:<%s>\n" % envelope.sender, *recipients])
 
 
 def _has_files(folder: Path) -> bool:

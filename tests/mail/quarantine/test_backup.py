@@ -215,8 +215,9 @@ def test_mail_that_is_later_than_the_backup_is_set_aside_with_an_alarm(
             node = running.enter_context(Node.open(old, **HOLDING))
         eventually(lambda: "quarantine-former" in node.status()["alarms"])
         assert node.quarantine.headers(earlier) == [("Subject", "earlier")]
-        (aside,) = (node.directory.path / "quarantine-former").iterdir()
+        (aside,) = (node.directory.path / "quarantine-former").glob("*.eml")
         assert aside.name == f"{later}.eml"
         assert aside.read_bytes() == content
-        aside.unlink()
+        assert aside.with_suffix(".envelope").exists() is (way == "rejoined")
+        shutil.rmtree(aside.parent)
         eventually(lambda: "quarantine-former" not in node.status()["alarms"])

@@ -1,0 +1,94 @@
+"""The question before a member is given up: what exists only there?
+
+    remove, replace   `files_only_on` asks for recorded files, such as held messages. The tables need no question,
+                      because the members that stay commit the removal after all earlier changes. The same removal
+                      serves a member that rejoins, and an empty host that replaces its former self.
+    recover, preview  `changes_only_on` asks for later changes. Files stay on their hosts, and `rejoin` keeps them.
+
+Only a member that answers is asked, so a dead one can always be given up. `check_nothing_lost` turns the answers into
+a refusal, which the option `force` overrides.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
+from typing import Final, NamedTuple, Protocol
+
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError
+from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.records import Member, rejected
+from raftcluster.transport.connect import dial_member
+from raftcluster.transport.handshake import STATUS
+from raftcluster.transport.trust import Trust
+
+log = logging.getLogger("raftcluster.cluster")
+
+LOOK_SECONDS: Final = 0.5
+"""While the other members fetch files, these are counted again at this interval."""
+
+
+class OnlyThere(NamedTuple):
+    """Things of one kind that the cluster would lose with a member."""
+
+    member: str
+    """The member's name."""
+    kind: str
+    """What the things are, in the plural."""
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.kind} that would be lost with {self.member}: {self.number}"
+
+
+class CountedFiles(Protocol):
+    """The part of `raftcluster.extension.RecordedFiles` that the question needs."""
+
+    name: str
+
+    def count_only_on(self, node_id: str) -> int: ...
+
+
+def check_nothing_lost(found: Sequence[OnlyThere], remedy: str) -> None:
+    """Raise `Rejected` if anything was found. `remedy` says how to keep it."""
+    if found:
+        text = "; ".join(map(str, found))
+        raise rejected("only-there", text, subject=found[0].member, remedy=f"{remedy}; --force accepts the loss")
+
+
+def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[OnlyThere]:
+    """Wait at most `seconds` for the others to fetch the files that only `member` has, and return what is left."""
+    end = time.monotonic() + seconds
+    while True:
+        counted = [OnlyThere(member.name, kind.name, kind.count_only_on(member.node_id)) for kind in kinds]
+        found = [each for each in counted if each.number]
+        if not found or time.monotonic() >= end:
+            return found
+        threading.Event().wait(LOOK_SECONDS)
+
+
+def changes_only_on(
+    member: Member, greeting: Mapping[str, Value], keystore: Keystore, origin: str, last_index: int
+) -> OnlyThere | None:
+    """Ask a member for the entries that it has committed after `last_index`, in the name of a stopped node.
+
+    `greeting` is the member's own, and `keystore` that of the stopped node, which connects from the host `origin`.
+    The result is None if the member has no such entries, or does not say so.
+    """
+    try:
+        stored = keystore.trust()
+        program = {name: greeting.get(name) for name in ("product", "schema")}
+        trust = Trust(keystore.identity(stored.presented), keystore.roots(stored.trusted), program)
+        trust.configure(stored.peers)
+        with closing(dial_member(trust, member.node_id, STATUS, lambda sock: None, origin).stream) as stream:
+            stream.send({})
+            answer = stream.receive()
+    except (RaftclusterError, OSError) as error:
+        log.warning("%s runs, and may have later changes, but cannot be asked: %s", member.name, error)
+        return None
+    later = answer["status"]["commit_index"] - last_index if answer else 0
+    return OnlyThere(member.name, "committed log entries", later) if later > 0 else None

@@ -1,0 +1,151 @@
+"""A member is not given up while data exists only there, and one that was given up does not go on unnoticed."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, Rejected, Unavailable, backup
+from raftcluster.mail.quarantine import census
+from raftcluster.mail.quarantine.copies import Copies
+from raftcluster.membership.recovery_statement import RecoveryInquiry
+from tests.mail.quarantine.test_backup import HOLDING, file_of, hold, message
+from tests.support.clusters import Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let no message arrive from another host, as on a very slow line."""
+
+    def download(copies: Copies, peer: str, contents: object, on_failure: partial[None]) -> list[tuple[str, bytes]]:
+        on_failure()
+        return []
+
+    monkeypatch.setattr(Copies, "_download", download)
+
+
+def test_a_removal_counts_exactly_the_messages_that_are_intact_only_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draw = random.Random(os.environ.get("SEED", "1"))
+    stop_copying(monkeypatch)
+    monkeypatch.setattr(census, "_PAGE_FILE_BYTES", 1_000)
+    with Cluster(tmp_path, 3, **HOLDING) as cluster:
+        nodes = list(cluster.nodes.values())
+        only = {node.name: 1 for node in nodes}
+        for node in nodes:
+            hold(node, message("not copied"))
+        for _ in range(30):
+            content = message("drawn")
+            ident = hold(draw.choice(nodes), content)
+            files = {node: draw.choice([content, content[::-1], b""]) for node in nodes}
+            for node, stored in files.items():
+                file_of(node, ident).unlink(missing_ok=True)
+                if stored:
+                    file_of(node, ident).write_bytes(stored)
+            intact = [node.name for node, stored in files.items() if stored == content]
+            if len(intact) == 1:
+                only[intact[0]] += 1
+        for name, number in only.items():
+            with pytest.raises(Rejected) as caught:
+                nodes[0].members.remove(name, wait_s=0)
+            assert caught.value.message == f"held messages that would be lost with {name}: {number}"
+        with pytest.raises(Rejected, match="--force accepts the loss"):
+            nodes[0].members.replace("mx2", "mx3", wait_s=0)
+
+        cluster.stop(2)
+        cluster.leader()
+        nodes[0].members.remove("mx2")
+        eventually(cluster.settled)
+        nodes[0].members.remove("mx1", force=True)
+        assert [each.name for each in nodes[0].members.list()] == ["mx0"]
+
+
+def test_a_removal_waits_until_the_only_copies_are_fetched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(census, "READING_SECONDS", 0)
+    with Cluster(tmp_path, 2, **HOLDING) as cluster:
+        staying, leaving = cluster.nodes[0], cluster.nodes[1]
+        content = message("only there")
+        with monkeypatch.context() as slow_line:
+            stop_copying(slow_line)
+            ident = hold(leaving, content)
+            with pytest.raises(Rejected, match="lost with mx1: 1"):
+                staying.members.remove("mx1", wait_s=0)
+        staying.members.remove("mx1", wait_s=60)
+        assert file_of(staying, ident).read_bytes() == content
+
+
+def test_a_recovery_is_refused_while_a_member_with_later_changes_answers(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, observers=1) as cluster:
+        assert cluster.nodes[0].give_up_vote()
+        cluster.stop(0)
+        cluster.nodes[2].config.set("late", 1)
+        cluster.stop(1)
+        loss = "committed log entries that would be lost with mx2: "
+        assert loss in backup.preview(cluster.path(0)).possible_loss
+        with pytest.raises(Rejected, match=f"{loss}.*stop mx2 and run raftcluster recover there"):
+            backup.recover(cluster.path(0), confirm="test")
+        assert backup.preview(cluster.path(1)).possible_loss == ""
+        assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
+
+
+@pytest.fixture
+def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """mx0 has stopped first, and is recovered. mx1, which went on alone and held a message, is back."""
+    monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
+    monkeypatch.setattr("raftcluster.membership.recovery_statement.RETRY_SECONDS", 0.5)
+    with Cluster(tmp_path, 2, **HOLDING) as cluster:
+        assert cluster.nodes[0].give_up_vote()
+        cluster.stop(0)
+        hold(cluster.nodes[1], message("late"))
+        cluster.stop(1)
+        assert "keep mx1 from starting" in run(cluster.path(0), "recover", "--confirm", "test").stdout
+        cluster.start(0)
+        returned = cluster.start(1)
+        eventually(lambda: "recovered" in returned.status()["alarms"])
+        yield cluster
+
+
+def move(cluster: Cluster, number: int, to: Node) -> Node:
+    cluster.stop(number)
+    raftcluster.rejoin(cluster.path(number), address=to.mesh.address, token=to.members.invite(f"mx{number}"))
+    return cluster.start(number)
+
+
+def test_a_lone_voter_that_was_given_up_accepts_nothing_and_its_mail_keeps_its_envelope(split: Cluster) -> None:
+    recovered, returned = split.nodes[0], split.nodes[1]
+    with pytest.raises(Unavailable, match="accepts no changes, because mx0 was recovered"):
+        returned.config.set("split", 1)
+    assert returned.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").degraded
+    assert "mx1 still runs the cluster" in eventually(lambda: recovered.status()["alarms"].get("other-cluster"))
+
+    moved = move(split, 1, recovered)
+    moved.config.set("whole", 1)
+    (aside,) = eventually(lambda: list(split.path(1).glob("quarantine-former/*.eml")))
+    assert aside.with_suffix(".envelope").read_text() == "MAIL FROM:<a@example.net>\nRCPT TO:<b@example.org>\n"
+    eventually(lambda: "other-cluster" not in recovered.status()["alarms"])
+
+
+def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instead(split: Cluster) -> None:
+    assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
+    (held,) = (split.path(1) / "quarantine").iterdir()
+    split.stop(0)
+    split.stop(1)
+    with pytest.raises(Unavailable, match="accepts no changes"):
+        hold(split.start(1), message("refused"))
+
+    split.stop(1)
+    backup.recover(split.path(1), confirm="test")
+    kept = split.start(1)
+    split.start(0)
+    assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
+    assert move(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]
