@@ -15,6 +15,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app, serve_command
 from raftcluster.cli.common import (
+    ERROR_KEYS,
     Address,
     Command,
     F,
@@ -29,7 +30,8 @@ from raftcluster.cli.common import (
     reason_option,
     until_interrupted,
 )
-from raftcluster.cli.status_screen import listed_members, observers_line, watch_screen
+from raftcluster.cli.status_screen import listed_members, observers_line, step_lines, watch_screen
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal.arguments import plain_name
 from raftcluster.status import CopyRow, MemberRow, NodeStatus
 
@@ -199,14 +201,23 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
 @click.command(cls=Command)
 @click.option("--watch", is_flag=True, help="Refresh every second until interrupted.")
 def status(watch: bool) -> None:
-    """Show this node, the leader and the state of each member. Works without a quorum."""
+    """Show this node, the leader and the state of each member. Works without a quorum.
+
+    If something is wrong, the output begins with the cause, and with the one command to type next and its host.
+    """
     if watch and sys.stdout.isatty() and not output.is_json():
         watch_screen()
         return
     if watch:
         until_interrupted()
-    for found in control().watch_status() if watch else [control().status()]:
-        output.result(found, _show_status)
+    try:
+        for found in control().watch_status() if watch else [control().status()]:
+            output.result(found, _show_status)
+    except RaftclusterError as error:
+        from raftcluster.lifecycle.stopped_host import explain  # It loads parts of a node, which takes time.
+
+        click.get_current_context().meta[ERROR_KEYS] = {"next_step": explain(data_directory(), error)}
+        raise
 
 
 @click.command(cls=Command)
@@ -224,11 +235,15 @@ def transfer(node: str | None, reason: str) -> None:
 
 
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
-    """The alarms of all members, and those of this node that are too new to be among them."""
+    """The alarms of all members, and those of this node that are too new to be among them.
+
+    While the next step has a command, the alarms have no remedies of their own, which would compete with it.
+    """
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}
     new = {code: text for code, text in status["alarms"].items() if code not in codes}
-    return {each.title: str(each) for each in alarms} | new
+    step = status.get("next_step")
+    return {each.title: each.text if step and step["command"] else str(each) for each in alarms} | new
 
 
 def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:
@@ -254,6 +269,8 @@ def _copy_text(row: CopyRow) -> str:
 
 def _show_status(status: NodeStatus) -> None:
     """Print names instead of ids, and omit what only a bug report needs."""
+    for line in step_lines(status):
+        click.echo(output.text(line))
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     facts = {
         "node": f"{status['name']} ({status['id']})",

@@ -29,6 +29,8 @@ TYPED_BYTES: Final = 64 * KIB
 
 
 DIRECTORY = "/var/lib/raftcluster"
+ERROR_KEYS: Final = "raftcluster.error-keys"
+"""Under this key of the context's `meta`, a command may leave further keys for the JSON of its error."""
 _SWITCH = {"on": True, "yes": True, "true": True, "1": True, "off": False, "no": False, "false": False, "0": False}
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -80,7 +82,7 @@ class Commands(click.Group):
             # A command has no request id to repeat.
             error.remedy = error.remedy.replace(SAME_ID, "the change may have been made: check before you repeat it")
             if output.is_json():
-                output.as_json({"error": error.as_dict()})
+                output.as_json({"error": error.as_dict() | ctx.meta.get(ERROR_KEYS, {})})
             fail(error)
 
 

@@ -57,6 +57,23 @@ def observers_line(status: NodeStatus) -> str:
     return f"{linked} of {len(rows)} linked"
 
 
+def step_lines(status: NodeStatus) -> list[str]:
+    """Return the lines about the next step, followed by an empty one. There are none if all is OK."""
+    step = status.get("next_step")
+    if step is None:
+        return []
+    lines = [f"cause      {step['cause']}"]
+    if step["command"]:
+        lines.append(f"next step  on {step['host']}: {step['command']}")
+    while other := step["if_gone"]:
+        lines.append(f"only if {step['host']} or its data is lost for good:")
+        lines.append(f"           {other['cause']}")
+        if other["command"]:
+            lines.append(f"           on {other['host']}: {other['command']}")
+        step = other
+    return [*lines, ""]
+
+
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
     """The screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
     health = raftcluster.NodeHealth.from_status(status)

@@ -41,6 +41,19 @@ class AlarmRow(TypedDict):
     level: str
 
 
+class NextStep(TypedDict):
+    """The one thing that an operator should do next."""
+
+    cause: str
+    """This says what is wrong, and what the command loses, if anything."""
+    host: str
+    """This is the name of the member on whose host to type the command."""
+    command: str
+    """This is one shell line. If it is empty, wait, or repair what the cause names."""
+    if_gone: "NextStep | None"
+    """This is the step to take instead if that host or its data is lost for good."""
+
+
 class CopyRow(TypedDict):
     """A copy of the tables that a node sends to a member, or gets from one."""
 
@@ -227,6 +240,11 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """This has a row for each member, as this node sees it."""
     copies: NotRequired[list[CopyRow]]
     """These copies of the tables are on their way from this node, or to it."""
+    next_step: NotRequired[NextStep | None]
+    """This is None if all is OK. Otherwise it has the `cause`, and the `command` to type on the `host`.
+
+    Its key `if_gone` has the step to take instead if that host is lost for good, or None.
+    """
 
 
 class Rates(TypedDict):

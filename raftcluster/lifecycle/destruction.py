@@ -87,14 +87,21 @@ class ClusterDestruction:
             Rejected: The cluster has another name, or there are other members and `every_node` is not set.
                 Or one of two voters has given up its vote, so that it could not sign (code `endorsement-needed`).
         """
-        view = read(self._host)
-        if view.destruction is None:
-            check_nobody_away(view, self._quorum(), "the tombstone")
+        self._check_signers()
         command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
         return str(administer(self._host, command, author, reason))
 
+    def _check_signers(self) -> None:
+        view = read(self._host)
+        if view.destruction is None:
+            check_nobody_away(view, self._quorum(), "the tombstone")
+
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
-        """The plan of each node: "node", "node_id", "reached", and its "steps" in their order. Changes nothing."""
+        """The plan of each node: "node", "node_id", "reached", and its "steps" in their order. Changes nothing.
+
+        Raises `Rejected` as `destroy` does while one of two voters has given up its vote.
+        """
+        self._check_signers()
         rows: list[dict[str, Value]] = []
         for member in sorted(read(self._host).live().values(), key=lambda each: each.name):
             steps = [UNREACHED]

@@ -36,10 +36,12 @@ from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
+from raftcluster.membership.advice import Standing, to_remedy
 from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.node_record import REJOINED, has_mail
 from raftcluster.membership.records import rejected
+from raftcluster.membership.stored_situation import stored_step
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
     BEFORE,
@@ -205,7 +207,12 @@ def _join(
             is_untouched = not begun and former is not None and not former.open_requests
             if is_untouched:
                 shutil.rmtree(stage)
-            raise _failure(errors, old["name"], is_untouched)
+            failure = _failure(errors, old["name"], is_untouched)
+            if failure.code in ("no-quorum", "endorsement-needed"):
+                step = stored_step(directory, old, Standing.DAMAGED, ask=True)
+                if step["host"] != old["name"]:  # Otherwise the members know more than this node's data shows.
+                    failure.remedy = to_remedy(step)
+            raise failure
         try:
             ask(stage / "new", addresses.pop(0), token, former=former)
         except (Rejected, Unavailable, OutcomeUnknown) as error:

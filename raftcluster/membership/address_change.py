@@ -90,6 +90,12 @@ def is_wildcard(host: str) -> bool:
     return is_address(host) and ip_address(host).is_unspecified
 
 
+def is_unannounced(node: dict[str, Any], view: ClusterView) -> bool:
+    """True if the node with this node.json was started at an address that the cluster has not recorded yet."""
+    me = view.members.get(node["node_id"])
+    return bool(node.get("announce")) and me is not None and (me.host, me.port) != _address(node["advertise"])
+
+
 def _address(stored: list[Any]) -> Address:
     host, port = stored
     return host, port

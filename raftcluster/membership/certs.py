@@ -33,6 +33,7 @@ from raftcluster.membership.joining.join import read_request
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.records import Generation, differences, rejected
+from raftcluster.membership.removal import Quorum, check_nobody_away
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.migration import targets
 from raftcluster.storage.directory import DataDirectory, files_below
@@ -126,9 +127,11 @@ class Certs:
         directory: Path | None = None,
         admission: Admission | None = None,
         hello: Callable[[], Mapping[str, Value]] = lambda: {"schema": {}},
+        quorum: Callable[[], Quorum] | None = None,
     ) -> None:
         """`directory` is for `verify`; `admission` and `hello` (its fields about state machines) are for
-        `export`."""
+        `export`; `quorum` is for `rotate`."""
+        self._quorum = quorum
         self._host = host
         self._hello = hello
         self._directory = directory
@@ -183,6 +186,11 @@ class Certs:
                 (`no-quorum-left`), too few would be left to endorse it (`endorsement-needed`), or `exclude` names no
                 member (`no-member`).
         """
+        if self._quorum is not None:
+            view = read(self._host)
+            quorum = self._quorum()
+            if any(each.node_id not in quorum.up for each in view.away(quorum.voters)):
+                check_nobody_away(view, quorum, "a renewal of the certificates")
         ids = [Members(self._host).get(name).node_id for name in to_names(exclude)]
         return int(administer(self._host, ["rotate", str(uuid.uuid4()), ids, True], author, reason))
 

@@ -71,12 +71,8 @@ GATHER_MS: Final = 3_000
 generation."""
 ISOLATED_ALARM_SECONDS: Final = 15.0
 ISOLATED_ALARM: Final = (
-    "this node is linked with less than a majority of the members. If the other members are down, start them. "
-    "If the address of a member has changed, run raftcluster members move NAME HOST:PORT on another member, "
-    "so that the firewall rules admit that address. "
-    "If the cluster was destroyed, copy the tombstone from the folder DIR-destroyed beside the data directory "
-    "of another host, and run raftcluster destroy --tombstone FILE here. "
-    "If the other members refuse this node, its log says why. If a majority is gone for good: raftcluster recover"
+    "this node is linked with less than a majority of the members. "
+    "If they have destroyed the cluster, bring their tombstone here with raftcluster destroy --tombstone FILE"
 )
 RENAMED: Final = (
     "the product of this cluster is {!a}, this node runs {!a}. If the product was renamed: "
@@ -178,10 +174,7 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
             if each.number in local.requests or me.node_id in view.standing:
                 actions.append(StoreGeneration(each.number, each.root, certificate))
             else:
-                text = (
-                    f"the private key for this node's certificate of generation {each.number} is not on its disk: "
-                    "stop the node, run raftcluster rejoin, and start the node again"
-                )
+                text = f"the private key for this node's certificate of generation {each.number} is not on its disk"
                 actions.append(Alarm("key-lost", text))
     use = _use(view, active, local)
     if use.present not in local.stored:
@@ -277,8 +270,7 @@ def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Ac
             missing = sorted(view.members[each].name for each in voters if each not in coming.endorsements)
             text = (
                 "the renewal of the certificates is stuck until a majority of the voters has signed generation "
-                f"{coming.number}; missing: {', '.join(missing)}. "
-                "Start those members; if they are gone for good: raftcluster recover"
+                f"{coming.number}; missing: {', '.join(missing)}"
             )
             return [Alarm("endorsements", text)] if late else []
         return [Propose(["switch", coming.number])] if late or view.awaited() <= set(coming.trusted) else []

@@ -23,6 +23,7 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.membership import actions, endorsement
 from raftcluster.membership.actions import Action, NodeState
+from raftcluster.membership.advice import Standing, to_remedy
 from raftcluster.membership.audit_trail import ITSELF, attributed
 from raftcluster.membership.decisions import decide, has_majority, peers, renewal_reason
 from raftcluster.membership.destruction_recorder import DestructionRecorder
@@ -30,6 +31,7 @@ from raftcluster.membership.features import check_understood
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import Member
+from raftcluster.membership.stored_situation import stored_step
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import fingerprint, validity
@@ -49,6 +51,8 @@ CLOSE_SECONDS: Final = 0.5
 """Time that `close` waits for a pending commit."""
 READMISSION_SECONDS: Final = 4.0
 """Pause between two attempts of an isolated node to be readmitted."""
+WAITING_FACTOR: Final = 3
+"""That pause is so many times longer while the members wait for a voter, because they record each refusal."""
 GENESIS: Final = "genesis"
 """File in the founder's data directory with the cluster's first command."""
 REMOVED: Final = "REMOVED"
@@ -169,6 +173,8 @@ class Reconciler(Background):
         """Member -> its address in the tables when it was reported elsewhere, and the reported one."""
         self._isolated_since: float | None = None
         self._readmission_at = -READMISSION_SECONDS
+        self.refusal: Rejected | None = None
+        """While this node is isolated, this says why the members have last refused to readmit it. Thread: any."""
         self._head = b""
         self._validity = self._read_validity(self._trust.presented)
         self._readmission = ReadmissionClient(
@@ -277,6 +283,7 @@ class Reconciler(Background):
         reaches_majority = has_majority(view, [me, *self._trust.peers], [me, *linked])
         if (decides_alone or reaches_only_voter or reaches_majority) and status.led:
             self._isolated_since = None
+            self.refusal = None
         elif self._isolated_since is None:
             self._isolated_since = now
         return NodeState(
@@ -442,8 +449,10 @@ class Reconciler(Background):
         This is done at most once in `READMISSION_SECONDS`, because the node may just be cut off. Each peer that hangs
         costs a time-out, so only one observer is asked each time, and last. It helps if all voters were replaced.
         """
-        if time.monotonic() - self._readmission_at < READMISSION_SECONDS:
+        is_waiting = self.refusal is not None and self.refusal.code == "endorsement-needed"
+        if time.monotonic() - self._readmission_at < READMISSION_SECONDS * (WAITING_FACTOR if is_waiting else 1):
             return
+        refusal = None
         try:
             linked = self._links.links()
             observers = view.observers()
@@ -457,7 +466,11 @@ class Reconciler(Background):
             self._on_removed()
             self._stopped = True
             return
+        except Rejected as error:
+            refusal = error
+            raise
         finally:
+            self.refusal = refusal
             self._readmission_at = time.monotonic()
         if trust is not None:
             self._links.use(self._keystore.identity(trust.presented), self._keystore.roots(trust.trusted))
@@ -538,5 +551,5 @@ def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
         raise Removed(
             f"{node['name']} was removed from cluster {node['cluster']}",
             subject=str(node["name"]),
-            remedy="to be a member again, have it invited and join with an empty data directory",
+            remedy=f"to be a member again, {to_remedy(stored_step(directory, node, Standing.REMOVED))}",
         )

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
@@ -23,6 +24,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.membership.advice import Standing
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.records import Member
 from raftcluster.membership.removal import Quorum
@@ -115,6 +117,25 @@ def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Ad
     return {name: address for name, address in addresses.items() if address not in joined}
 
 
+def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> Standing:
+    """Return what the greeting at the address of a member without a link says about it. None means no answer.
+
+    The signature is not checked, because a host that was put back to a snapshot may not know the key. So the result is
+    only good for advice, which has the operator fetch a token from the member's host.
+    """
+    if greeting is None:
+        return Standing.SILENT
+    if greeting["cluster"] == cluster_id:
+        return Standing.OUTSIDE
+    if greeting["cluster"] == NO_CLUSTER:
+        return Standing.EMPTY
+    with suppress(FrameError, KeyError, TypeError, ValueError):
+        values, _, _ = unpack(greeting[STATEMENT])
+        if RecoveryStatement(*values).node_id == node_id and greeting.get(GIVEN_UP, True):
+            return Standing.RECOVERED
+    return Standing.FOREIGN
+
+
 class _RecoveredMember(NamedTuple):
     """A member that has proven that it belongs to another cluster."""
 
@@ -160,6 +181,7 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*each) for node_id, each in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         """The members that belong to another cluster, by their ids."""
+        self._standings: dict[str, Standing] = {}
         self._can_remove = False
         """True if this cluster has the quorum to remove a member."""
         self._other_clusters: dict[str, str] = {}
@@ -180,6 +202,10 @@ class RecoveryInquiry(Background):
             "recovered": self._recovered_alarm(),
         }
         return {code: text for code, text in alarms.items() if text}
+
+    def standings(self) -> dict[str, Standing]:
+        """Return the standings of the members that have no link but answer, by their ids. Thread: any."""
+        return {node_id: each for node_id, each in self._standings.copy().items() if each is not Standing.SILENT}
 
     def _recovered_alarm(self) -> str:
         recovered = sorted(self._recovered.values())
@@ -222,6 +248,7 @@ class RecoveryInquiry(Background):
         now = time.monotonic()
         self._due = {key: self._due.get(key, now + self._look_s) for key in [*missing, *outside]}
         self._other_clusters = {key: text for key, text in self._other_clusters.items() if key in self._due}
+        self._standings = {node_id: each for node_id, each in self._standings.items() if node_id in missing}
         for key, due in self._due.items():
             if due <= now and not self._closed.is_set():
                 self._due[key] = now + RETRY_SECONDS
@@ -240,8 +267,9 @@ class RecoveryInquiry(Background):
 
     def _ask(self, member: Member, cluster_id: str) -> str:
         """Keep a member's statement. Return a text if another cluster answers in its place without one."""
-        greeting = self._greeting_of_other_cluster((member.host, member.port), cluster_id)
-        if greeting is None:
+        greeting = self._greeting((member.host, member.port))
+        self._standings[member.node_id] = standing_of(greeting, cluster_id, member.node_id)
+        if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
         if statement := RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins):
             found = _RecoveredMember(member.name, statement.cluster_id, greeting.get(GIVEN_UP) is True)
@@ -257,8 +285,8 @@ class RecoveryInquiry(Background):
 
     def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
         """Return a text if a host that should be a member runs another cluster."""
-        greeting = self._greeting_of_other_cluster(address, cluster_id)
-        if greeting is None:
+        greeting = self._greeting(address)
+        if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
         me = self._host.name
         if greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id"):
@@ -271,15 +299,15 @@ class RecoveryInquiry(Background):
             "raftcluster rejoin --invited ADDRESS on each"
         )
 
-    def _greeting_of_other_cluster(self, address: Address, cluster_id: str) -> dict[str, Value] | None:
-        """Return the greeting at an address, unless the host is silent, empty, or of this cluster."""
+    def _greeting(self, address: Address) -> dict[str, Value] | None:
+        """Return the greeting at an address, or None if nothing answers."""
         try:
             stream = dial_untrusted(address, origin=self._links.address[0], on_connecting=self._on_opened)
         except RaftclusterError as error:
             log.debug("%s:%s does not answer: %s", *address, error)
             return None
         stream.close()
-        return None if stream.greeting["cluster"] in (cluster_id, NO_CLUSTER) else stream.greeting
+        return dict(stream.greeting)
 
     def _on_opened(self, abort: Callable[[], None]) -> None:
         self._abort = abort

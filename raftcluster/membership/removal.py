@@ -22,6 +22,7 @@ from typing import Final
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
 from raftcluster.membership.actions import Action, NodeState, Propose, RemoveVoter
+from raftcluster.membership.advice import while_stopped
 from raftcluster.membership.generations import (
     advance,
     busy,
@@ -114,11 +115,13 @@ class Quorum:
 def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     """Raise `Rejected` if one of two voters has given up its vote. `change` names what needs the consent of both."""
     for member in view.away(quorum.voters):
+        (partner,) = (view.members[each].name for each in quorum.voters)
         raise rejected(
             "endorsement-needed",
             f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
             subject=member.name,
-            remedy="start it, and try again when it votes; if it is gone for good: raftcluster recover",
+            remedy=f"if {member.name} has intact data, start it, and try again when it votes; "
+            f"otherwise, on {partner}: {while_stopped('raftcluster recover')}",
         )
 
 

@@ -17,22 +17,21 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDetectorPorts
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
-from raftcluster.internal.app_option import with_app_option
 from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.lifecycle.stopped_host import RECEIPTS
+from raftcluster.membership.advice import Standing, to_remedy
+from raftcluster.membership.stored_situation import stored_step
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
 from raftcluster.storage.sector_file import SectorFile
 
 log = logging.getLogger("raftcluster.node")
 
-FILE: Final = "receipts.json"
-"""This file in the data directory holds the evidence of the rollback detector."""
 REASONS: Final = {
     ROLLED_BACK: "was put back to an earlier state and lacks changes that it had acknowledged",
     DIVERGED: "has tables that differ from those of the majority",
 }
 """Describes each reason for an exclusion. The reason is also the code of its alarm."""
-REMEDY: Final = "run raftcluster rejoin on {}; if the others have no quorum, raftcluster recover"
 
 
 class Exclusions(Background):
@@ -62,10 +61,10 @@ class Exclusions(Background):
         self._replica = replica
         self._record = record
         self._has_app = has_app
-        self._file = SectorFile(directory.path / FILE)
+        self._file = SectorFile(directory.path / RECEIPTS)
         evidence = self._read()
         if replica.me in evidence.excluded:
-            self._stop(evidence.excluded[replica.me])
+            self._stop(evidence.excluded[replica.me], ask=True)
         self._saves: deque[tuple[dict[str, Any], Callable[[bool], None]]] = deque()
         ports = RollbackDetectorPorts(
             save=self._save_later, stop=self._stop, on_excluded=self._on_excluded, on_forked=self._on_forked
@@ -91,15 +90,14 @@ class Exclusions(Background):
         texts: dict[str, list[str]] = {}
         for member, name in names.items():
             if reason := evidence.excluded.get(member):
-                texts.setdefault(reason, []).append(str(_error(name, reason)))
+                texts.setdefault(reason, []).append(_cause(name, reason))
             elif member in evidence.forked and self._replica.me not in evidence.excluded:
-                remedy = REMEDY.format("each node whose changes you choose to give up")
                 texts.setdefault("forked", []).append(
                     f"{name} and this node have committed different changes, "
-                    f"because members were put back to an earlier state ({remedy})"
+                    "because members were put back to an earlier state"
                 )
         for disagreement in self.table_comparer.undecided:
-            remedy = REMEDY.format("the node that is wrong")
+            remedy = "then stop the node that is wrong, and run raftcluster rejoin there"
             texts.setdefault("tables-differ", []).append(
                 f"{disagreement.span.table} differs between {_sides(disagreement, names)} "
                 f"(raftcluster verify shows the rows; {remedy})"
@@ -115,15 +113,15 @@ class Exclusions(Background):
         self._saves.append((evidence, on_saved))
         self.wake()
 
-    def _stop(self, reason: str) -> None:
-        error = _error(self._facts["name"], reason)
-        if self._has_app:
-            error.remedy = with_app_option(error.remedy)
-        raise error
+    def _stop(self, reason: str, *, ask: bool = False) -> None:
+        """Raise `Excluded`. With `ask`, the members are dialled for its remedy, which the tick thread must not do."""
+        name = self._facts["name"]
+        step = stored_step(self._directory, self._facts, Standing.DAMAGED, ask=ask, has_app=self._has_app)
+        raise Excluded(_cause(name, reason), subject=name, remedy=to_remedy(step))
 
     def _on_excluded(self, member: str, reason: str) -> None:
         if name := self._names().get(member):
-            log.error("%s", _error(name, reason))
+            log.error("%s", _cause(name, reason))
             self._record("member-excluded", member=name, member_id=member, reason=reason)
 
     def _on_forked(self, peer: str) -> None:
@@ -133,7 +131,7 @@ class Exclusions(Background):
         self._record("tables-differ", table=found.span.table, members=_sides(found, self._names()))
 
     def _read(self) -> Evidence:
-        file = self._directory.path / FILE
+        file = self._directory.path / RECEIPTS
         stored = read_object(file)
         if stored is None:
             return Evidence()
@@ -187,7 +185,6 @@ def _sides(found: Disagreement, names: Mapping[str, str]) -> str:
     return " and ".join(sorted(sides))
 
 
-def _error(name: str, reason: str) -> Excluded:
+def _cause(name: str, reason: str) -> str:
     description = REASONS.get(reason, f"is excluded ({reason})")
-    text = f"{name} {description}; it takes no part in the cluster"
-    return Excluded(text, subject=name, remedy=REMEDY.format(name))
+    return f"{name} {description}; it takes no part in the cluster"

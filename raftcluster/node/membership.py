@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from raftcluster.config.api import Config
 from raftcluster.config.rules import override
@@ -16,12 +16,14 @@ from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership import address_change
+from raftcluster.membership.advice import Standing
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.destruction_recorder import DestructionRecorder
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
 from raftcluster.membership.recovery_statement import RecoveryInquiry
+from raftcluster.membership.tables import ClusterView
 from raftcluster.membership.tombstone import Archive
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
 from raftcluster.node.replication import Replication
@@ -32,6 +34,9 @@ from raftcluster.storage.directory import archive
 from raftcluster.transport.mint import Signer
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
+
+_KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown", "chain-forked")
+"""A node whose readmission is refused with one of these codes needs a token."""
 
 
 class NodeMembership:
@@ -95,7 +100,7 @@ class NodeMembership:
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
         )
-        self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello)
+        self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello, voters.quorum)
 
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
@@ -161,6 +166,26 @@ class NodeMembership:
             if part is not None:
                 troubles |= part.troubles()
         return troubles
+
+    @property
+    def own_address(self) -> Address:
+        """The address at which this node wants to be reached."""
+        host, port = self._facts["advertise"]
+        return host, port
+
+    def standings(self, view: ClusterView) -> dict[str, Standing]:
+        """Return what is known of the members without a link, and of this node if it is the cause. This never waits."""
+        me = self._facts["node_id"]
+        standings = self._inquiry.standings()
+        refusal = self.reconciler.refusal
+        if refusal is not None and refusal.code in _KEY_REFUSALS:
+            standings = {peer: Standing.UP if each is Standing.OUTSIDE else each for peer, each in standings.items()}
+            standings[me] = Standing.UNACCEPTED
+        elif "key-lost" in self.reconciler.troubles():
+            standings[me] = Standing.DAMAGED
+        elif "alone" in self.reconciler.troubles() and address_change.is_unannounced(self._facts, view):
+            standings[me] = Standing.MOVED
+        return standings
 
     def bury(self, tombstone: bytes, source: str = "a file") -> str:
         """Verify a tombstone, have the reconciler tear this node down, and return the id of the event."""

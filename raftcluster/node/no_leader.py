@@ -23,7 +23,7 @@ def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unava
     refusals = mesh.refused_links()
     if partner and not refusals:
         text = f"no leader: {name} gave up its vote when it stopped, and waits for {partner}, which has later data"
-        remedy = f"start {partner}; if its disk is lost: raftcluster recover"
+        remedy = f"start {partner}; if its disk is lost, run raftcluster recover on {name}"
         return Unavailable(text, subject=name, remedy=remedy)
     if not refusals:
         return Unavailable(f"no leader within {seconds:g} s", subject=name, remedy=_START)

@@ -177,7 +177,7 @@ def test_the_option_is_named_where_only_the_state_machines_differ(folder: Path) 
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("machines", [(), (Visits,)], ids=["plain", "own classes"])
 def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines: tuple[type, ...]) -> None:
-    with Cluster(1, *machines, mail=False) as cluster:
+    with Cluster(3, *machines, mail=False) as cluster:
         node = cluster[0]
         node._on_health("failed", REBUILD)
         assert ("--app MODULE:NAME" in node.status()["alarms"]["storage"]) is bool(machines)
@@ -186,7 +186,7 @@ def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines:
         evidence.excluded[node.id] = ROLLED_BACK
         receipts = cluster.path(0) / "receipts.json"
         receipts.write_text(json.dumps({"cluster_id": node.cluster_id, **evidence.to_value()}))
-        with pytest.raises(raftcluster.Excluded, match="raftcluster rejoin") as caught:
+        with pytest.raises(raftcluster.Excluded, match=r"raftcluster (rejoin|recover)") as caught:
             cluster.start(0)
         assert ("--app MODULE:NAME" in caught.value.remedy) is bool(machines)
         receipts.unlink()

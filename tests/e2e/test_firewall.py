@@ -184,10 +184,9 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
     words = second.words("serve", "--listen", f"{elsewhere}:{PORT}", "--advertise", f"{elsewhere}:{PORT}")
     serving = four.start(2, "mx2 elsewhere", words, tmp_path / "elsewhere.log")
     try:
-        said = eventually(lambda: alarms(second).get("alone", ""), 60, f"nobody lets it in: {serving.tail()}")
-        assert "raftcluster members move NAME HOST:PORT" in said
+        eventually(lambda: alarms(second).get("alone", ""), 60, f"nobody lets it in: {serving.tail()}")
+        assert f"on mx1: raftcluster members move mx2 {elsewhere}:{PORT}" in second.command("status").stdout
         assert not four.listens(1, PORT, origin=2), "to the firewall it is a stranger"
-        eventually(lambda: "members move" in alarms(first).get("alone", ""), what="and so says the other one")
         moved = first.command("members", "move", "mx2", f"{elsewhere}:{PORT}", "--reason", "a new rack", timeout=60)
         assert moved.returncode == 0, moved.stderr
         settle([first.directory, second.directory])

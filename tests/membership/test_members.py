@@ -114,7 +114,7 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
             gone.close()
         with pytest.raises(Removed) as caught:
             Node.open(cluster.path(leader), machines=[Counter()], ready_seconds=0)
-        assert caught.value.exit_code == 13 and "empty data directory" in str(caught.value)
+        assert caught.value.exit_code == 13 and "rejoin --invited" in str(caught.value)
         assert isinstance(revive(describe(caught.value)), Removed), "over the control socket too"
         told = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
         assert told.count("node-removed") == 1

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
 from raftcluster import Node, NodeHealth
 from raftcluster.internal import limits
+from raftcluster.membership.advice import START, Situation, Standing, next_step
+from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.conditions import NodeSample, of_node, of_quorum
 from raftcluster.testing import Cluster
 from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
 from tests.support.helpers import eventually
+
+RECOVER = "on mx1: systemctl stop raftcluster && raftcluster recover && systemctl start raftcluster"
 
 
 def sample_of(size: int) -> NodeSample:
@@ -23,6 +28,51 @@ def remedies(sample: NodeSample, *down: str) -> dict[str, str]:
     return {each.alarm.code: each.alarm.remedy for each in of_quorum(sample, down, ())}
 
 
+@pytest.mark.parametrize("observers", [[], ["web"]], ids=["", "observer"])
+@pytest.mark.parametrize(("size", "away"), [(1, []), (2, []), (2, ["mx1"]), (3, [])])
+def test_in_every_situation_the_steps_are_accepted_and_end_soon(
+    size: int, away: list[str], observers: list[str]
+) -> None:
+    endorsers = {f"mx{number}" for number in range(1, size + 1)}
+    names = [*sorted(endorsers), *observers]
+    for fates in product([Standing.UP, Standing.SILENT, Standing.GONE, Standing.DAMAGED], repeat=len(names)):
+        truth = dict(zip(names, fates, strict=True))
+        for me in (name for name in names if truth[name] is Standing.UP):
+            situation = Situation(me, truth, endorsers - {*away}, endorsers, observers, away)
+            for _ in range(5):
+                situation = after_the_next_step(situation)
+            assert next_step(situation) is None, truth
+
+
+def after_the_next_step(truth: Situation) -> Situation:
+    """Take the step of a host that cannot tell a lost member from a stopped one, past the checks of the product."""
+    gone = truth.having(Standing.GONE)
+    step = next_step(replace(truth, standings={**truth.standings, **dict.fromkeys(gone, Standing.SILENT)}))
+    if step is None:
+        return truth
+    while step["host"] in gone:
+        step = step["if_gone"]
+    host = step["host"]
+    up = frozenset(truth.having(Standing.UP))
+    if step["command"] == START:
+        assert truth.standings[host] is Standing.SILENT
+        return replace(truth.supposing(host, Standing.UP), voters={*truth.voters, *{host} & {*truth.away}})
+    if "recover" in step["command"]:
+        assert host in up
+        assert not Quorum(frozenset(truth.endorsers), up.union(truth.having(Standing.SILENT))).has_quorum()
+        assert truth.voters == {host} or "will be lost" in step["cause"]
+        return Situation(host, {host: Standing.UP}, {host}, {host})
+    leaving = host if "rejoin" in step["command"] else step["command"].removeprefix("raftcluster members remove ")
+    quorum = Quorum(frozenset(truth.voters), up)
+    quorum.check_removal(leaving, {})
+    quorum.check_endorsers(leaving, truth.endorsers, truth.standings, {})
+    if leaving == host:
+        return truth.supposing(host, Standing.UP)
+    assert leaving in gone
+    rest = {name: standing for name, standing in truth.standings.items() if name != leaving}
+    return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 
@@ -30,13 +80,13 @@ def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
 @pytest.mark.parametrize(("size", "down"), [(2, ["id2"]), (3, ["id2", "id3"]), (4, ["id3", "id4"])])
 def test_without_a_quorum_only_recover_is_advised(size: int, down: list[str]) -> None:
     found = remedies(sample_of(size), *down)
-    assert "raftcluster" not in found["member-down"]
-    assert found["no-quorum"].endswith("raftcluster recover")
+    assert "members remove" not in found["member-down"]
+    assert found["no-quorum"].endswith(RECOVER)
 
 
 def test_one_of_two_that_is_down_without_a_vote_cannot_be_removed_either() -> None:
     found = remedies(replace(sample_of(2), voters={"id1"}), "id2")
-    assert found["member-down"].endswith("raftcluster recover")
+    assert found["member-down"].endswith(RECOVER)
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -53,7 +103,7 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
         with Node.open(cluster.path(1), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
             for each in (node, cluster[0]):
                 eventually(lambda: "other tables: rows" in remedy(each, "member-down"))  # noqa: B023
-                eventually(lambda: "a majority of the voters runs" in remedy(each, "no-quorum"))  # noqa: B023
+                eventually(lambda: "other tables: rows" in remedy(each, "no-quorum"))  # noqa: B023
             cluster.kill(0)
             eventually(lambda: "raftcluster recover" in remedy(node, "no-quorum"))
         cluster.start(0)

@@ -110,7 +110,7 @@ def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_do
     world.run(10)
     world.faults["a"] = FULL
     assert world.run(10) == ["+no-quorum", "+storage mx1"] and world.by == {"c"}
-    assert "mx2 is down, the disk of mx1 is full" in world.text("c")
+    assert "mx2 is down or unreachable, the disk of mx1 is full" in world.text("c")
     world.up.remove("a")
     assert world.run(30) == ["+member-down mx1"]
 

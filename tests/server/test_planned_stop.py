@@ -86,7 +86,7 @@ def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two
     with pytest.raises(Unavailable, match=f"gave up its vote when it stopped, and waits for {partner}"):
         node.wait_ready(0.1)
     alarm = eventually(lambda: node.status()["alarms"].get("no-quorum"))
-    assert f"{partner} is down. {node.name} gave up its vote when it stopped" in alarm
+    assert f"{partner} is down or unreachable. {node.name} gave up its vote when it stopped" in alarm
     with pytest.raises(Unavailable, match="if that lasts, there is no quorum"):
         node.config.set("refused", 1, deadline=0.3)
 

@@ -86,10 +86,14 @@ CLI_IMPORTS = (
     "raftcluster.internal.limits",
     "raftcluster.internal.volumes",
     "raftcluster.internal.without_mail",
+    "raftcluster.lifecycle.stopped_host",
     "raftcluster.mail.files.limits",
     "raftcluster.mail.text",
 )
-"""The command line uses the public API only, the limits of what it reads, and the escaping of what mail says."""
+"""The command line uses the public API only, the limits of what it reads, and the escaping of what mail says.
+
+It also asks the library why a node does not run.
+"""
 
 STATE_MACHINES = {
     "raftcluster.config.machine": "raftcluster.config",

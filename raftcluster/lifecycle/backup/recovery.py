@@ -37,7 +37,9 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
+from raftcluster.membership.advice import to_remedy
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
@@ -324,7 +326,7 @@ def _decide(
         )
     keystore = Keystore(directory, facts.cluster_id, me)
     if not force and _has_certificate(keystore):
-        _check_quorum_lost(view, facts, state, me, answering)
+        _check_quorum_lost(directory, facts, state, node, answering)
         if later := _later_changes(answering):
             check_nothing_lost(later, f"stop {later[0].member} and run raftcluster recover there instead")
     is_second_cluster = _is_majority(answering.keys() | {me}, _needed_voters(view, state))
@@ -403,12 +405,15 @@ def _is_majority(members: Collection[str], voters: set[str]) -> bool:
 
 
 def _check_quorum_lost(
-    view: ClusterView, facts: ClusterFacts, state: StoppedNode, me: str, answering: _Answers
+    directory: DataDirectory, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
 ) -> None:
     """Raise `Rejected` if so many voters answer that they form a majority with this node."""
+    view = state.view()
     voters = _needed_voters(view, state)
     alive = answering.keys() & voters
-    if _is_majority(alive | {me}, voters):
+    if _is_majority(alive | {node["node_id"]}, voters):
+        step = step_instead_of_start(directory, node)
+        instead = "start this node instead" if step is None else f"instead, {to_remedy(step)}"
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",
@@ -417,7 +422,7 @@ def _check_quorum_lost(
                 "with this node they are a majority"
             ),
             subject=facts.name,
-            remedy="start this node instead; recover --force makes a second cluster all the same",
+            remedy=f"{instead}; recover --force makes a second cluster all the same",
         )
 
 

@@ -23,7 +23,7 @@ from raftcluster.membership.generations import COLLECT_MS, busy, check_key_accep
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
-from raftcluster.membership.manifests import ManifestLink
+from raftcluster.membership.manifests import ManifestLink, is_endorsed
 from raftcluster.membership.records import Invitation, Member, differences, rejected
 from raftcluster.membership.roles import invitation_verb
 from raftcluster.membership.tables import ClusterTables, ClusterView, expect
@@ -140,7 +140,7 @@ class Admission:
                     raise rejected(
                         "aborted",
                         f"generation {number} was given up: {record.reason}",
-                        remedy="start or remove the missing members, or wait for one that is catching up; "
+                        remedy="take the step that raftcluster status shows on a member; "
                         "then join again with the same token and directory",
                     )
                 raise rejected(Removed.code, "this node was removed again before it had its certificate")
@@ -379,7 +379,7 @@ class Admission:
             )
 
     def _check_turn(self, returning: Member) -> None:
-        """Raise `Rejected` if a generation for this member would cut off another one that is catching up.
+        """Raise `Rejected` if a generation for this member would fail, or cut off another one that is catching up.
 
         That one cannot take part in a generation, so it would lose its links and its unfinished copy of the tables.
         Its own readmission would do the same to this member, and so on for ever. A voter waits only for voters, and a
@@ -388,6 +388,7 @@ class Admission:
         view = self._host.query("cluster", ClusterView.read)
         if view.pending is not None:
             return
+        self._check_endorsers(view, returning)
         rank = ("observer", "learner", "voter").index
         behind = {*self._catching_up()} - {returning.node_id}
         for each in view.live().values():
@@ -398,6 +399,21 @@ class Admission:
                     subject=each.name,
                     remedy=f"it asks again by itself; to let it go first, stop {each.name}",
                 )
+
+    def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
+        """Raise `Rejected` if too few voters are up to endorse a generation for this member."""
+        if self._linked is None or view.head is None:
+            return
+        endorsers = view.head.content().voters
+        up = [*self._linked(), returning.node_id]
+        if not is_endorsed(endorsers, up):
+            missing = " and ".join(sorted(view.members[each].name for each in endorsers if each not in up))
+            raise rejected(
+                "endorsement-needed",
+                f"{returning.name} runs, and waits for {missing} to endorse its new certificate",
+                subject=missing,
+                remedy=f"it asks again by itself; raftcluster status on {self._host.name} shows the next step",
+            )
 
     def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Renew the certificate of a member that has missed a generation and proves one of its former keys."""
@@ -498,7 +514,7 @@ def _check_not_removed(member: Member) -> None:
             Removed.code,
             f"{member.name} was removed from the cluster",
             subject=member.name,
-            remedy="to come back it needs an invitation and an empty data directory",
+            remedy="to come back it needs an invitation, and raftcluster rejoin --invited",
         )
 
 

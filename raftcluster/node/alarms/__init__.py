@@ -10,5 +10,6 @@ Begin with `monitor`, whose thread repeats these steps:
 4. `outlets` runs the operator's command, and publishes a notification.
 
 `alarm` defines an alarm itself. `fitness` judges from a status whether the node can do its job, for which `state_age`
-measures the main evidence. `health` joins that judgement with the alarms, for monitoring systems.
+measures the main evidence. `health` joins that judgement with the alarms, for monitoring systems. `first_cause`
+chooses the one next step.
 """

@@ -26,11 +26,13 @@ from raftcluster.internal.background import Background, BackgroundTask
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.conditions import NodeSample
+from raftcluster.node.alarms.first_cause import first_step
+from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.alarms.tracker import AlarmTracker
 from raftcluster.notifications.api import Notifications
-from raftcluster.status import AlarmStatus
+from raftcluster.status import AlarmStatus, NextStep, NodeStatus
 from raftcluster.storage.directory import DataDirectory, read_object
 
 ALARM_REPORT_SECONDS: Final = 1.0
@@ -140,6 +142,14 @@ class AlarmMonitor(Background):
         if sample.certificate_days is not None:  # Before the genesis is committed there are no certificates.
             found["certificate_days"] = sample.certificate_days
         return found
+
+    def next_step(self, status: NodeStatus) -> NextStep | None:
+        """Return what the operator of a node with this status should do next, or None if its health is OK."""
+        alarms = NodeHealth.from_status(status).alarms
+        if not alarms:
+            return None
+        sample = self._sampler.sample()
+        return first_step(sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full), alarms)
 
     def _on_message(self, peer: str, message: messages.Message) -> None:
         """Keep a peer's message for the next step. This runs on the tick thread."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -11,11 +11,13 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
+from raftcluster.membership.advice import Standing
 from raftcluster.membership.tables import ClusterTables, ClusterView
-from raftcluster.node.alarms.conditions import NodeSample
+from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.alarms.state_age import StateAge
 from raftcluster.node.extensions import Extensions
+from raftcluster.node.membership import NodeMembership
 from raftcluster.node.status import match_indexes
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import validity
@@ -37,6 +39,7 @@ class NodeSampler:
         mesh: Mesh,
         disk: DiskWatch,
         extensions: Extensions,
+        membership: NodeMembership,
         troubles: Callable[[], Mapping[str, str]],
         *,
         has_mail: bool,
@@ -47,6 +50,7 @@ class NodeSampler:
         self._rollback_detector = rollback_detector
         self._mesh = mesh
         self._troubles = troubles
+        self._membership = membership
         self._disk = disk
         self._extensions = extensions
         self._has_mail = has_mail
@@ -65,13 +69,14 @@ class NodeSampler:
         Raises `Unavailable`, or the error of a node that has failed.
         """
         sample, view = self._host.call(self._read, deadline=deadline or limits.CALL_SECONDS)
-        return replace(
+        sample = replace(
             sample,
             certificate_days=self._certificate_days(view),
             troubles=self._troubles(),
             disk=self._disk.space,
             checks=self._extensions.check_counts(),
         )
+        return replace(sample, troubles=with_remedies(sample))
 
     def look_up(self) -> None:
         """Look up the host names of the peers, and keep the failures for later samples. This waits for name servers.
@@ -116,6 +121,7 @@ class NodeSampler:
             peer: each.round_trip or 0.0 for peer, each in self._mesh.links().items() if peer in replica.guard.linked
         }
         log_wait = replica.journal.waiting() if replica.health == "ok" else 0.0
+        standings = self._standings(view, links)
         sample = NodeSample(
             name=names.get(replica.me, self._host.name),
             names=names if replica.me in names else {},
@@ -138,8 +144,25 @@ class NodeSampler:
             observers=observers,
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),
-            refusals={
-                peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS
-            },
+            refusals=self._refusals(standings),
+            standings=standings,
+            asleep=[member for member, each in view.live().items() if each.asleep_since],
+            own_address=sockets.text(self._membership.own_address),
         )
         return sample, view
+
+    def _standings(self, view: ClusterView, links: Collection[str]) -> dict[str, Standing]:
+        """Return what is known of the members that take no part, by their ids. This runs on the tick thread."""
+        evidence = self._rollback_detector.evidence
+        proven = dict.fromkeys(evidence.forked, Standing.FORKED) | dict.fromkeys(evidence.excluded, Standing.DAMAGED)
+        answers = self._membership.standings(view)
+        # The evidence explains why a member has no link. It is outdated if that host has other data by now.
+        renewed = {member: each for member, each in answers.items() if each is not Standing.OUTSIDE}
+        return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
+
+    def _refusals(self, standings: Mapping[str, Standing]) -> dict[str, str]:
+        """Return why members that run have no link, by their ids."""
+        reasons = {peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS}
+        if refusal := self._membership.reconciler.refusal:
+            reasons |= {peer: str(refusal) for peer, each in standings.items() if each is Standing.OUTSIDE}
+        return reasons

@@ -63,7 +63,8 @@ class _Report(NamedTuple):
 class AlarmTracker:
     """Joins a node's own findings with the reports of its peers.
 
-    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `shown` and `own`.
+    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `shown`, `own`,
+    `reached` and `full`.
     """
 
     def __init__(self, me: str, name: str, now: float, has_command: bool, stored: Iterable[AlarmChange] = ()) -> None:
@@ -79,6 +80,10 @@ class AlarmTracker:
         """These are the same alarms for this node's operator: those of all other observers are joined."""
         self.own: list[ClusterAlarm] = []
         """These are the alarms that this node has found itself, likewise."""
+        self.reached: set[str] = set()
+        """A linked peer hears these members, so they run even if this node has no link to them."""
+        self.full: list[str] = []
+        """These members cannot write, because their disks are full or hang."""
         self.report = _Report(alarms=[], links=[], has_command=has_command, announcer="", digest=self.ledger.digest)
         """This is the node's own report."""
         self._reports: dict[str, _Report] = {}
@@ -146,6 +151,8 @@ class AlarmTracker:
         reports = {each: self._reports[each] for each in up if each in self._reports}
         reports[self._me] = self.report
         full = [each for each in sample.names if each in reports and reports[each].is_full]
+        self.full = full
+        self.reached = {each for peer in reports.keys() & sample.links.keys() for each in reports[peer].links}
 
         # Find the alarms for this node's own report.
         found = list(conditions.of_node(sample, self.alarms))

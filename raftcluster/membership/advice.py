@@ -1,0 +1,262 @@
+"""Derives the one next step for a cluster in which members are missing. This module does no input or output.
+
+The status, the alarms and the errors of a node that must not start all take their advice from here. The rules are:
+
+1. A host whose cluster was recovered elsewhere joins the recovered cluster.
+2. What may only be stopped is started first, because that loses nothing.
+3. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
+4. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
+
+Where two versions of the data exist, only the operator can choose. The step then has no command.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Final
+
+from raftcluster.membership.manifests import is_endorsed
+from raftcluster.status import NextStep
+
+START: Final = "systemctl start raftcluster"
+STOP: Final = "systemctl stop raftcluster"
+
+
+class Standing(Enum):
+    """What a host knows about a member. The value completes a sentence that begins with the member's name."""
+
+    UP = "runs"
+    SILENT = "is down or unreachable"
+    OUTSIDE = "runs, but has no link"
+    FULL = "runs, but cannot write to its disk"
+    MOVED = "has a new address that the other members do not know"
+    EMPTY = "runs, but has lost its data"
+    DAMAGED = "has data that is damaged or was put back to an earlier state"
+    UNACCEPTED = "has no key that the other members accept"
+    FORKED = "runs, but has another version of the data"
+    FOREIGN = "runs another cluster"
+    RECOVERED = "was recovered as a new cluster"
+    REMOVED = "was removed from the cluster"
+    GONE = "is gone for good"
+
+
+_LOST: Final = (Standing.GONE, Standing.DAMAGED, Standing.UNACCEPTED, Standing.EMPTY)
+"""These members never take part again with the data that they had."""
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """The members of a cluster as the host `me` knows them. All members are given by their names."""
+
+    me: str
+    standings: Mapping[str, Standing]
+    """This has every member, and `me` in any case."""
+    voters: Collection[str]
+    endorsers: Collection[str]
+    """A majority of these members must endorse the next certificates, as after a removal."""
+    observers: Collection[str] = ()
+    away: Collection[str] = ()
+    """This has the one of two voters that has given up its vote for a stop, if there is one."""
+    asleep: Collection[str] = ()
+    """These members have missed a generation of certificates."""
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """Maps each member to its host and port."""
+    refusals: Mapping[str, str] = field(default_factory=dict)
+    """Maps each member that is `OUTSIDE` to the reason, if that is known."""
+    has_app: bool = False
+    """This is True if commands that work on a data directory need the option --app."""
+
+    def having(self, *standings: Standing) -> list[str]:
+        """Return the members with one of these standings. Those that are likelier to have all data come first."""
+        names = [name for name, standing in self.standings.items() if standing in standings]
+        return sorted(names, key=lambda name: (name not in self.voters, name in self.asleep, name in self.away, name))
+
+    def supposing(self, name: str, standing: Standing) -> Situation:
+        """Return the same situation with another standing of one member."""
+        return replace(self, standings={**self.standings, name: standing})
+
+    def can_change_members(self, *standings: Standing) -> bool:
+        """Return True if the members with these standings can decide a change of the members, and endorse it."""
+        present = self.having(*standings)
+        return all(is_endorsed(list(group), present) for group in (self.voters, self.endorsers or self.voters))
+
+    def describe(self, name: str) -> str:
+        """Return a sentence that says how this member is."""
+        standing = self.standings[name]
+        if standing is Standing.OUTSIDE and name in self.asleep:
+            awaited = [each for each in self.endorsers if self.standings.get(each) is not Standing.UP and each != name]
+            if awaited and not self.can_change_members(Standing.UP):
+                return f"{name} runs, and waits for {' and '.join(sorted(awaited))} to endorse its new certificate"
+            return f"{name} runs, and waits for a new certificate"
+        return f"{name} {standing.value}"
+
+
+def new_step(cause: str, host: str, command: str = "", if_gone: NextStep | None = None) -> NextStep:
+    """Return a step. Without a `command`, the `cause` must say what to repair or to wait for."""
+    return NextStep(cause=cause, host=host, command=command, if_gone=if_gone)
+
+
+def to_remedy(step: NextStep) -> str:
+    """Return a step and its alternatives as the remedy of an alarm or an error."""
+    remedy = f"on {step['host']}: {step['command']}" if step["command"] else step["cause"]
+    if step["if_gone"] is None:
+        return remedy
+    return f"{remedy}; if {step['host']} is gone for good, {to_remedy(step['if_gone'])}"
+
+
+def while_stopped(command: str) -> str:
+    """Return the shell line that stops the node, runs `command`, and starts the node again."""
+    return f"{STOP} && {command} && {START}"
+
+
+def next_step(situation: Situation) -> NextStep | None:
+    """Return the step that comes first, or None if all members are up."""
+    in_order = [
+        *situation.having(Standing.RECOVERED),
+        *situation.having(Standing.REMOVED, Standing.MOVED, Standing.FULL),
+        *_silent_non_observers(situation),
+        *situation.having(Standing.FORKED, Standing.FOREIGN),
+        *situation.having(*_LOST),
+        *situation.having(Standing.SILENT),
+        *situation.having(Standing.OUTSIDE),
+    ]
+    return step_for(situation, in_order[0]) if in_order else None
+
+
+def step_for(situation: Situation, name: str) -> NextStep:
+    """Return the first step towards a cluster in which the member `name` is up again, or is no member."""
+    cause = situation.describe(name)
+    me = situation.me
+    match situation.standings[name]:
+        case Standing.SILENT:
+            return _start(situation, name)
+        case Standing.RECOVERED:
+            cause += f", and {me} still belongs to the old one; changes that only the old cluster has will be lost"
+            return new_step(cause, me, _rejoin_with_token(situation, name))
+        case Standing.REMOVED | Standing.MOVED:
+            return _ask_a_member(situation)
+        case Standing.FULL:
+            return new_step(f"{cause}: free space on that disk, or see in dmesg why it hangs", name)
+        case Standing.FORKED:
+            recover = while_stopped(_with_app(situation, "raftcluster recover --force"))
+            choice = f"choose the version to keep, which loses the changes of the other, and run on its host: {recover}"
+            return new_step(f"{cause}; {choice}", name)
+        case Standing.FOREIGN:
+            choice = (
+                f"if that was made by mistake, run raftcluster destroy on {name}; if it is to replace this "
+                f"cluster, give up the data of {me} by running here: {_rejoin_with_token(situation, name)}"
+            )
+            return new_step(f"{cause}: {choice}", name, if_gone=_if_gone(situation, name))
+        case Standing.OUTSIDE | Standing.UP:
+            reason = situation.refusals.get(name, f"if this lasts, follow raftcluster status on {name}")
+            return new_step(f"{cause}: {reason}", name)
+        case _:
+            return _go_on_without(situation, name)
+
+
+def _silent_non_observers(situation: Situation) -> list[str]:
+    return [name for name in situation.having(Standing.SILENT) if name not in situation.observers]
+
+
+def _if_gone(situation: Situation, name: str) -> NextStep:
+    return step_for(situation.supposing(name, Standing.GONE), name)
+
+
+def _start(situation: Situation, name: str) -> NextStep:
+    """Return the step that starts a silent member."""
+    causes = [situation.describe(name)]
+    if name in situation.away:
+        causes = [f"{name} has given up its vote for a stop, and is not back"]
+    for other in situation.having(Standing.OUTSIDE):
+        reason = f": {situation.refusals[other]}" if other in situation.refusals else ""
+        causes.append(situation.describe(other) + reason)
+    causes.append(f"if {name} runs already, repair the network path to {situation.addresses.get(name, 'it')}")
+    return new_step("; ".join(causes), name, START, _if_gone(situation, name))
+
+
+def _go_on_without(situation: Situation, name: str) -> NextStep:
+    """Return the step for a member whose data is lost."""
+    if situation.can_change_members(Standing.UP):
+        return _replace(situation, name)
+    if silent := _silent_non_observers(situation):
+        return _start(situation, silent[0])
+    hindered = (Standing.FULL, Standing.OUTSIDE, Standing.FORKED)
+    if situation.can_change_members(Standing.UP, *hindered):  # `recover` refuses while a majority answers.
+        return step_for(situation, situation.having(*hindered)[0])
+    return _recover(situation)
+
+
+def _replace(situation: Situation, name: str) -> NextStep:
+    """Return the step by which the other members, who are enough for that, remove or replace this one."""
+    cause = situation.describe(name)
+    member = situation.having(Standing.UP)[0]
+    match situation.standings[name]:
+        case Standing.GONE:
+            cause += "; held mail of which it had the only copy is lost"
+            return new_step(cause, member, f"raftcluster members remove {name}")
+        case Standing.EMPTY:
+            return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
+        case Standing.UNACCEPTED:
+            return new_step(cause, name, _rejoin_with_token(situation, member, is_member=True))
+        case _:
+            if_gone = None if name == situation.me else _if_gone(situation, name)
+            return new_step(cause, name, while_stopped(_with_app(situation, "raftcluster rejoin")), if_gone)
+
+
+def _recover(situation: Situation) -> NextStep:
+    """Return the step that makes a new cluster of the best survivor."""
+    lost = [name for name in situation.having(*_LOST) if name not in situation.observers]
+    cause = "; ".join(map(situation.describe, lost))
+    survivors = situation.having(Standing.UP, Standing.OUTSIDE, Standing.FULL)
+    if not survivors and len({*situation.voters, *situation.away}) > 1:  # `recover` refuses on the only voter.
+        survivors = situation.having(Standing.DAMAGED, Standing.UNACCEPTED)
+    if not survivors:
+        remedy = "move the data directory away, and restore a backup with raftcluster restore"
+        return new_step(f"{cause}, and no other member has the data: {remedy}", situation.me)
+    host = survivors[0]
+    cause += f". Too few voters are left, so {host} must begin a new cluster"
+    if set(situation.voters) != {host}:
+        cause += f"; changes and held mail that have not reached {host} will be lost"
+    # `recover` would count a node that still runs, although it can never take part again.
+    stops = [f"ssh {name} {STOP}" for name in situation.having(Standing.UNACCEPTED) if name != host]
+    return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))
+
+
+def _ask_a_member(situation: Situation) -> NextStep:
+    """Return the step for this host if it was removed or has moved. Firewalls may hide the members from it then."""
+    me = situation.me
+    cause = situation.describe(me)
+    members = situation.having(Standing.UP, Standing.OUTSIDE) or situation.having(Standing.SILENT)
+    if not members:
+        return new_step(f"{cause}: invite it on a member, and run raftcluster rejoin --invited ADDRESS here", me)
+    if situation.standings[me] is Standing.MOVED:
+        return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
+    cause += "; if it is to be a member again, it rejoins with the held mail that it has"
+    return new_step(cause, me, _rejoin_with_token(situation, members[0]))
+
+
+def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = False) -> str:
+    """Return the shell line by which this host gets a token from `member`, and rejoins with it."""
+    me = situation.me
+    invite = f"raftcluster members replace {me} {me}" if is_member else f"raftcluster invite {me}"
+    if me in situation.observers and not is_member:
+        invite += " --observer"
+    if source := _ip_address(situation.addresses.get(me, "")):
+        invite += f" --address {source}"
+    rejoin = _with_app(situation, f"raftcluster rejoin --invited {situation.addresses.get(member, 'ADDRESS')}")
+    return while_stopped(f"ssh {member} {invite} | {rejoin}")
+
+
+def _ip_address(address: str) -> str:
+    """Return the host of HOST:PORT if it is an IP address, and otherwise an empty text."""
+    try:
+        return str(ipaddress.ip_address(address.rpartition(":")[0].strip("[]")))
+    except ValueError:
+        return ""
+
+
+def _with_app(situation: Situation, command: str) -> str:
+    return f"{command} --app MODULE:NAME" if situation.has_app else command

@@ -1,0 +1,76 @@
+"""Reads the members from a data directory, for the advice of a node that does not run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+from raftcluster.errors import RaftclusterError, Removed
+from raftcluster.internal.host import PRODUCT
+from raftcluster.membership.advice import Situation, Standing, next_step
+from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.records import product_name
+from raftcluster.membership.recovery_statement import standing_of
+from raftcluster.status import NextStep
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import sockets
+from raftcluster.transport.connect import dial_untrusted
+from raftcluster.transport.ports import Peer
+
+
+def stored_step(
+    directory: DataDirectory, node: Mapping[str, Any], own: Standing, *, ask: bool = False, has_app: bool = False
+) -> NextStep:
+    """Return the next step for a node that cannot take part, because it has the standing `own`.
+
+    `node` is node.json. With `ask` the other members are dialled, which may take some seconds. Otherwise they are taken
+    to be up. This reads neither the log nor the tables, so it needs no lock.
+    """
+    me = node["name"]
+    keystore = Keystore(directory, node["cluster_id"], node["node_id"])
+    peers = list(keystore.trust().peers.values())
+    names = {peer.node_id: peer.label for peer in peers} | {node["node_id"]: me}
+    voters_over_time = [set(link.content().voters) for link in keystore.chain()] or [set(names)]
+    voters = [name for member, name in names.items() if member in voters_over_time[-1]]
+    observers = [name for member, name in names.items() if not any(member in each for each in voters_over_time)]
+    standings = dict.fromkeys(names.values(), Standing.UP) | {me: own}
+    if ask and peers:
+        with ThreadPoolExecutor(len(peers)) as pool:
+            for learnt in pool.map(lambda peer: _ask(peer, node), peers):
+                standings |= learnt
+    addresses = {peer.label: peer.address for peer in peers} | {me: tuple(node["advertise"])}
+    situation = Situation(
+        me,
+        standings,
+        voters=voters,
+        endorsers=voters,
+        observers=observers,
+        addresses={name: sockets.text(address) for name, address in addresses.items()},
+        has_app=has_app or product_name(node["product"]) != product_name(PRODUCT),
+    )
+    step = next_step(situation)
+    assert step is not None, "this node is not up"
+    return step
+
+
+def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, Standing]:
+    """Dial a peer, and return the standings that this shows, by name. The peer may know that this node was removed."""
+    origin = node["listen"][0]
+    try:
+        with closing(dial_untrusted(peer.address, origin=origin)) as stream:
+            greeting = stream.greeting
+        standing = standing_of(greeting, node["cluster_id"], peer.node_id)
+        if standing is not Standing.OUTSIDE:
+            return {peer.label: standing}
+        # The question is public, and the program's state machines are not known here.
+        hello = {key: greeting.get(key) for key in ("product", "schema")}
+        with closing(dial_untrusted(peer.address, hello, origin=origin)) as stream:
+            stream.receive()
+            stream.send({"member": node["node_id"]})
+            answer = stream.receive()
+    except RaftclusterError:
+        return {peer.label: Standing.SILENT}
+    is_removed = isinstance(answer, dict) and answer.get("refused") == Removed.code
+    return {node["name"]: Standing.REMOVED} if is_removed else {}

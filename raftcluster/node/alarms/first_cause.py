@@ -1,0 +1,36 @@
+"""Chooses among the present alarms what the operator should do first. This module does no input or output."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftcluster.membership.advice import Situation, new_step, next_step
+from raftcluster.node.alarms.alarm import ClusterAlarm
+from raftcluster.status import NextStep
+
+_CONSEQUENCES: Final = (
+    "catching-up no-leader no-quorum alone member-down one-copy degraded checks-late not-ready".split()
+)
+"""These alarms may follow from any other, and from those that stand before them."""
+_COMMANDS: Final = {
+    "background": "systemctl restart raftcluster",
+    "certificate-expiring": "raftcluster certs rotate",
+    "postfix": "raftcluster postfix check",
+    "tables-differ": "raftcluster verify",
+    "training": "raftcluster greylist settings training=false",
+}
+"""Maps an alarm to the command that comes next, once all members are up. Other alarms need a repair, or only time."""
+
+
+def first_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> NextStep:
+    """Return the next step, given at least one alarm. Missing members come first, because most commands need them."""
+    if step := next_step(situation):
+        return step
+    alarm = min(alarms, key=_rank)
+    host = alarm.subject if alarm.subject in situation.standings else situation.me
+    return new_step(str(alarm), host, _COMMANDS.get(alarm.code, ""))
+
+
+def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
+    return _CONSEQUENCES.index(alarm.code) if alarm.code in _CONSEQUENCES else -1, alarm.urgency

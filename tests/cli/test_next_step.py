@@ -1,0 +1,212 @@
+"""An operator who types what `status` says, on the host that it names, gets a healthy cluster with all its data."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Excluded, Node, Removed, Service
+from raftcluster.internal import limits
+from raftcluster.membership import recovery_statement
+from raftcluster.membership.tables import ClusterView
+from raftcluster.status import NextStep
+from tests.support.clusters import joined
+from tests.support.commands import run
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+
+START = "systemctl start raftcluster"
+STOP = "systemctl stop raftcluster"
+RECOVER = f"{STOP} && raftcluster recover && {START}"
+
+
+class Hosts:
+    """The hosts mx1, mx2 and so on, each with a service in this process."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.services: dict[str, Service] = {}
+
+    def form(self, size: int) -> None:
+        first, *others = [("127.0.0.1", port) for port in free_ports(size)]
+        raftcluster.init(self.folder / "mx1", cluster="test", node="mx1", listen=first, mail=False)
+        self.start("mx1")
+        self.wait_for_ok()
+        for number, listen in enumerate(others, 2):
+            name = f"mx{number}"
+            token = str(self["mx1"].members.invite(name))
+            joined(self.folder / name, address=first, token=token, node=name, listen=listen)
+            self.start(name)
+            self.wait_for_ok()
+
+    def __getitem__(self, name: str) -> Node:
+        return self.services[name].node
+
+    def start(self, name: str) -> None:
+        service = Service(self.folder / name, policy=None, ready_seconds=0, give_up_vote=True)
+        self.services[name] = service.__enter__()
+
+    def stop(self, name: str) -> None:
+        if service := self.services.pop(name, None):
+            service.__exit__(None, None, None)
+
+    def view(self, name: str) -> ClusterView:
+        return self[name].query("cluster", ClusterView.read)
+
+    def step(self, name: str) -> NextStep | None:
+        answer = json.loads(run(self.folder / name, "status", "--json").stdout)
+        return answer.get("error", answer)["next_step"]
+
+    def step_with(self, name: str, words: str) -> NextStep:
+        """Wait until the cause or the command of a host's next step has these words."""
+        steps = []
+
+        def has_words() -> bool:
+            steps.append(step := self.step(name))
+            return step is not None and words in f"{step['cause']} {step['command']}"
+
+        with suppress(AssertionError):  # The error below shows the step.
+            eventually(has_words)
+            return steps[-1]
+        raise AssertionError(f"the step of {name} lacks {words!r}: {steps[-1]}")
+
+    def take(self, step: NextStep) -> None:
+        for command in step["command"].split(" && "):
+            if command == START:
+                self.start(step["host"])
+            elif command == STOP:
+                self.stop(step["host"])
+            else:
+                self._run_pipe(step["host"], command)
+
+    def _run_pipe(self, here: str, pipe: str) -> None:
+        text = "test\n"  # `recover` asks for the name of the cluster.
+        for command in pipe.split(" | "):
+            words = shlex.split(command)
+            host, _, *arguments = words[1:] if words[0] == "ssh" else [here, *words]
+            done = run(self.folder / host, *arguments, given=text)
+            assert done.returncode == 0, done.stderr
+            text = done.stdout
+
+    def wait_for_ok(self) -> None:
+        """Wait until no host has a next step, and all hosts that run are voters."""
+
+        def is_ok(name: str) -> bool:
+            view = self.view(name)
+            endorsers = view.head.content().voters if view.head and not view.pending else ()
+            return self.step(name) is None and len(self[name].status()["voters"]) == len(endorsers) == len(
+                self.services
+            )
+
+        eventually(lambda: all(map(is_ok, self.services)))
+
+    def snapshot(self, name: str) -> None:
+        self.stop(name)
+        shutil.copytree(self.folder / name, self.folder / "snapshot")
+        self.start(name)
+        self.wait_for_ok()
+
+    def put_back(self, name: str) -> None:
+        self.stop(name)
+        shutil.rmtree(self.folder / name)
+        (self.folder / "snapshot").rename(self.folder / name)
+        self.start(name)
+
+
+@pytest.fixture
+def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 2.0)
+    monkeypatch.setattr(limits, "ALARM_HOLD_SECONDS", 0.2)
+    monkeypatch.setattr(recovery_statement, "RETRY_SECONDS", 0.5)
+    monkeypatch.setattr("raftcluster.server.service.PROMOTION_SECONDS", 0.0)
+    hosts = Hosts(tmp_path)
+    yield hosts
+    for name in list(hosts.services):
+        hosts.stop(name)
+
+
+def test_every_message_about_a_damaged_host_of_two_names_the_other_one_for_the_recovery(hosts: Hosts) -> None:
+    hosts.form(2)
+    hosts.snapshot("mx1")
+    hosts["mx1"].config.set("kept", 1)
+    index = hosts["mx1"].status()["applied_index"]
+    receipts = hosts["mx2"]._exclusions.rollback_detector.evidence.receipts
+    eventually(lambda: receipts[hosts["mx1"].id][hosts["mx2"].id] >= index)
+    hosts.put_back("mx1")
+    failure = eventually(lambda: hosts["mx1"].failure)
+    hosts.stop("mx1")
+
+    advice = f"on mx2: {RECOVER}"
+    assert isinstance(failure, Excluded)
+    assert failure.remedy == advice
+    assert advice in hosts["mx2"].status()["alarms"]["rolled-back"]
+    for command in (["status"], ["rejoin"], ["recover", "--confirm", "test"]):
+        assert advice in run(hosts.folder / "mx1", *command).stderr
+
+    hosts.take(hosts.step_with("mx2", RECOVER))
+    hosts.wait_for_ok()
+    hosts.take(hosts.step("mx1"))
+    hosts.wait_for_ok()
+    assert hosts["mx1"].config.get("kept") == 1
+
+
+def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: Hosts) -> None:
+    hosts.form(3)
+    hosts.stop("mx3")
+    hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate(exclude=["mx3"]))
+    eventually(lambda: len(hosts["mx1"].status()["voters"]) == 2)
+    hosts.stop("mx1")
+    generation = hosts.view("mx2").newest
+    hosts.start("mx3")
+    for name in ("mx2", "mx3"):
+        step = hosts.step_with(name, "mx3 runs, and waits for mx1")
+        cause, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
+        assert cause.startswith("cause      mx1 ")
+        assert command == f"next step  on mx1: {START}"
+    assert hosts.view("mx2").newest == generation
+    hosts.take(step)
+    hosts.wait_for_ok()
+
+
+def test_what_needs_a_host_that_is_away_is_refused_at_once_and_the_host_can_follow_a_recovery(hosts: Hosts) -> None:
+    hosts.form(2)
+    hosts.stop("mx1")
+    step = hosts.step_with("mx2", START)
+    assert hosts.step("mx1")["command"] == START
+    for command in (["destroy", "--dry-run"], ["certs", "rotate"]):
+        refused = run(hosts.folder / "mx2", *command)
+        assert refused.returncode == 4
+        assert "mx1 has given up its vote" in refused.stderr
+
+    hosts.take(step["if_gone"])
+    hosts.start("mx1")
+    hosts.take(hosts.step_with("mx1", "mx2 was recovered"))
+    hosts.wait_for_ok()
+
+
+def test_a_removed_host_is_told_to_come_back_with_its_directory(hosts: Hosts) -> None:
+    hosts.form(2)
+    hosts["mx2"].members.remove("mx1")
+    failure = eventually(lambda: hosts["mx1"].failure)
+    assert isinstance(failure, Removed)
+    assert "rejoin --invited" in failure.remedy
+    hosts.stop("mx1")
+    hosts.take(hosts.step("mx1"))
+    hosts.wait_for_ok()
+
+
+def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hosts: Hosts) -> None:
+    hosts.form(3)
+    hosts.snapshot("mx3")
+    hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
+    hosts.put_back("mx3")
+    hosts.take(hosts.step_with("mx3", "members replace mx3 mx3"))
+    hosts.wait_for_ok()
