@@ -11,6 +11,9 @@
         Measure checks at a near host, before and after the leadership has left a far one.
     ./run chaos --power [--long] [--seconds S] [--seed N]
         Cut the power at every kind of moment, on disks that lose what was not synced.
+    ./run chaos --stories N [--seed N] [--at-once N] [--no-shrink]
+    ./run chaos --story '2 firewall: stop mx1, kill mx2' ...
+        Play the stories of N seeds, or the given ones: faults in a row, and an operator who follows the advice.
 
 A short run (at least 60 s) injects every kind of fault once; a member joins and leaves again, and a node is away until
 only a snapshot can help it. `--long` takes at least ten minutes and two hundred faults, some of which last for up to
@@ -37,6 +40,8 @@ from tests.chaos.distance import distance
 from tests.chaos.failover import failover
 from tests.chaos.faults import KINDS
 from tests.chaos.power import power
+from tests.chaos.stories.runner import stories
+from tests.chaos.stories.story import generate, parse
 from tests.chaos.timing import matrix
 from tests.support.helpers import SEED
 
@@ -70,6 +75,10 @@ def main() -> int:
     parser.add_argument("--kills", type=int, metavar="N", help="only count, and kill leaders, N times; see `counting`")
     parser.add_argument("--power", action="store_true", help="only loss of power; see `power`")
     parser.add_argument("--distance", action="store_true", help="only a far leader; see `distance`")
+    parser.add_argument("--stories", type=int, default=0, metavar="N", help="only the stories of N seeds, from --seed")
+    parser.add_argument("--story", type=parse, action="append", default=[], metavar="TEXT", help="only this story")
+    parser.add_argument("--at-once", type=int, default=10, metavar="N", help="stories side by side (default: 10)")
+    parser.add_argument("--no-shrink", action="store_true", help="report a failing story as it is")
     wanted = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("namespaces, mounts and file systems need root")
@@ -79,11 +88,15 @@ def main() -> int:
     plan = Plan(wanted.seed, wanted.nodes, seconds, wanted.long, wanted.only)
     kills = wanted.failover or wanted.kills
     length = f"{kills} leaders killed" if kills else "exact timing" if wanted.matrix else f"{seconds:g} s"
-    print(f"chaos: seed {wanted.seed}, {wanted.nodes} nodes, {length}", flush=True)
+    chosen = [*wanted.story, *map(generate, range(wanted.seed, wanted.seed + wanted.stories))]
+    extent = f"{len(chosen)} stories" if chosen else f"{wanted.nodes} nodes, {length}"
+    print(f"chaos: seed {wanted.seed}, {extent}", flush=True)
     directory = Path(tempfile.mkdtemp(prefix="raftcluster-chaos-"))
     good = False
     try:
-        if wanted.failover:
+        if chosen:
+            good = stories(directory, chosen, wanted.at_once, shrinks=not wanted.no_shrink)
+        elif wanted.failover:
             good = failover(directory, wanted.seed, wanted.nodes, wanted.failover)
         elif wanted.matrix:
             good = matrix(directory, wanted.seed, wanted.nodes)

@@ -25,6 +25,23 @@ ANSWER_SECONDS = 60.0
 STATE_SECONDS = 30.0
 
 
+def clock_variables(clock: Path) -> dict[str, str]:
+    """Return the environment of a process whose wall clock is off by what the file `clock` says."""
+    found = importlib.util.find_spec("libfaketime")
+    assert found is not None and found.origin is not None, "libfaketime is installed"
+    library = Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
+    assert library.exists(), library
+    return {
+        "LD_PRELOAD": str(library),
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_CACHE_DURATION": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_DISABLE_SHM": "1",
+        "NO_FAKE_STAT": "1",
+        "PYTHONPATH": str(ROOT),
+    }
+
+
 class Refused(Exception):
     """The driver answered with an error of the library; `code` is its code."""
 
@@ -68,25 +85,10 @@ class NodeProcess:
         history = self._directory / f"{self.name}-{self._incarnation:03d}.history"
         driver = [sys.executable, "-m", "tests.chaos.driver"]
         driver += [str(self.data), self.name, str(self._incarnation), str(history)]
-        faked = ["env", *(f"{name}={value}" for name, value in self._environment().items()), *driver]
+        faked = ["env", *(f"{name}={value}" for name, value in clock_variables(self._clock).items()), *driver]
         log = self._directory / f"{self.name}.log"
         self._child = Child(self.name, self._network.command(self.number, faked), log, pipes=True)
         self.running, self.paused = True, False
-
-    def _environment(self) -> dict[str, str]:
-        found = importlib.util.find_spec("libfaketime")
-        assert found is not None and found.origin is not None, "libfaketime is installed"
-        library = Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
-        assert library.exists(), library
-        return {
-            "LD_PRELOAD": str(library),
-            "FAKETIME_TIMESTAMP_FILE": str(self._clock),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_DISABLE_SHM": "1",
-            "NO_FAKE_STAT": "1",
-            "PYTHONPATH": str(ROOT),
-        }
 
     def open(self, seed: int | None = None) -> None:
         """Open the node in the launched process and, with a seed, let its clients begin."""

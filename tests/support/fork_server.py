@@ -20,7 +20,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
 from importlib import import_module
 from typing import IO, Any, NoReturn
 
@@ -30,6 +29,8 @@ from tests.support.children import Child
 
 PR_SET_PDEATHSIG = 1
 MESSAGE_BYTES = 1 << 17
+
+_servers: dict[str, socket.socket] = {}
 
 
 class ForkedChild(Child):
@@ -88,15 +89,24 @@ class _Process:
                 os.kill(self.pid, number)
 
 
-@cache
 def _server(module: str) -> socket.socket:
+    return _servers.get(module) or start_server(module, {})
+
+
+def start_server(module: str, variables: Mapping[str, str]) -> socket.socket:
+    """Start the process that forks the children of `module`. Call this only if it needs further `variables`."""
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         process = subprocess.Popen(
-            [sys.executable, "-m", __name__, module], cwd=ROOT, stdin=theirs.fileno(), stdout=subprocess.DEVNULL
+            [sys.executable, "-m", __name__, module],
+            cwd=ROOT,
+            stdin=theirs.fileno(),
+            stdout=subprocess.DEVNULL,
+            env={**os.environ, **variables},
         )
     atexit.register(process.wait)
     atexit.register(ours.close)
+    _servers[module] = ours
     return ours
 
 

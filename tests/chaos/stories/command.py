@@ -1,0 +1,33 @@
+"""The command `raftcluster` for the fork server. It runs on the host whose first process has the id in `STORY_HOST`."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import pkgutil
+import sys
+from importlib import import_module
+
+import raftcluster
+from raftcluster.cli.main import main as command
+from tests.chaos.stories.hosts import INTERPRETER, enter
+
+for _package in ("assembly", "lifecycle", "mail", "node", "server"):
+    for _module in pkgutil.walk_packages(import_module(f"raftcluster.{_package}").__path__, f"raftcluster.{_package}."):
+        import_module(_module.name)
+raftcluster.set_interpreter(os.environ[INTERPRETER])
+
+
+def main() -> None:
+    enter(os.environ["STORY_HOST"], "net", "uts", "mnt")
+    try:
+        command(prog_name="raftcluster")
+    except SystemExit as end:
+        atexit.register(_leave, end.code)
+
+
+def _leave(code: int) -> None:
+    """End without taking the modules apart, which would cost more than most commands."""
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code)

@@ -1,0 +1,126 @@
+"""An operator who does what `raftcluster status` advises, and knows only which hosts are gone for good."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from tests.chaos.stories.hosts import FINAL_EXIT_CODES, Host
+from tests.chaos.stories.rules import Rule, Violation
+from tests.chaos.stories.site import Site, looks
+from tests.chaos.stories.traffic import Traffic, is_ok
+
+if TYPE_CHECKING:
+    from raftcluster.status import NextStep
+
+MOST_STEPS = 5
+PATIENCE_SECONDS = 150.0
+"""The operator waits this long for OK or for something to do. An empty host replaces itself only after a minute."""
+STEADY_LOOKS = 3
+"""Advice, and OK, count when they were the same at this many looks: a person needs some seconds to read and type."""
+START = "systemctl start raftcluster"
+RESTORE = "the manual's steps to restore a backup"
+WRITE_ROSTER = "the manual's steps to change the roster"
+
+
+class Action(NamedTuple):
+    host: Host
+    command: str
+
+
+class Operator:
+    def __init__(self, site: Site, traffic: Traffic, restore: Callable[[Host], None]) -> None:
+        self._site = site
+        self._traffic = traffic
+        self._restore = restore
+        self._said: dict[str, str] = {}
+
+    def follow_advice(self) -> None:
+        """Put lines and clocks right, and then take the advised steps until all hosts in service say OK."""
+        for host in self._site.in_service:
+            self._site.repair(host)
+        steps = 0
+        while advised := self._wait_for_advice():
+            action, cause = advised
+            steps += 1
+            self._site.note(f"# step {steps}: {cause}")
+            if steps > MOST_STEPS:
+                raise Violation(Rule.ADVICE, f"a sixth step is advised, on {action.host.name}: {action.command}")
+            self._take(action, cause)
+        self._site.note("# all hosts say OK")
+        self._traffic.check_survival()
+
+    def _wait_for_advice(self) -> tuple[Action, str] | None:
+        """Return what to do next and its cause, or None if all is OK."""
+        seen: list[Action | bool] = []
+        for _ in looks(PATIENCE_SECONDS):
+            troubled = [host for host in self._site.in_service if not is_ok(host)]
+            advised = self._ask(troubled)
+            seen.append(advised[0] if advised else not troubled)
+            if seen[-1] and seen[-STEADY_LOOKS:] == seen[-1:] * STEADY_LOOKS:
+                return advised
+        raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {self._said}")
+
+    def _ask(self, hosts: list[Host]) -> tuple[Action, str] | None:
+        """Return the first advice that is more than to wait. A failed service catches the eye first."""
+        self._said = {}
+        for host in sorted(hosts, key=lambda each: (not each.has_failed, not each.is_running)):
+            step = self._next_step(host)
+            while step and self._is_gone(step["host"]) and step["if_gone"]:
+                step = step["if_gone"]
+            self._said[host.name] = f"{step['cause']} ({step['host']}# {step['command']})" if step else "no step"
+            if step and not self._is_gone(step["host"]) and (action := self._to_action(step, host)):
+                return action, f"{host.name} says: {step['cause']}"
+        return None
+
+    def _next_step(self, host: Host) -> NextStep | None:
+        answer = host.status() or json.loads(host.run(["status", "--json"], "").output)
+        return answer.get("error", answer)["next_step"]
+
+    def _is_gone(self, name: str) -> bool:
+        return self._site.hosts.get(name) not in self._site.in_service
+
+    def _to_action(self, step: NextStep, asked: Host) -> Action | None:
+        """Return the step's command, or the repair that its cause names in words. None means to wait."""
+        host = self._site.host(step["host"])
+        cause = step["cause"]
+        if step["command"]:
+            return None if step["command"] == START and host.is_running else Action(host, step["command"])
+        if "choose the version to keep" in cause or "by running here" in cause:
+            return Action(asked, cause.rpartition(": ")[2])
+        if "quarantine-former" in cause:
+            return Action(host, "rm -r /var/lib/raftcluster/quarantine-former/*")
+        if "on no member" in cause and (lost := self._messages_without_file(host)):
+            return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
+        if "restore a backup" in cause and not self._site.answering():
+            return Action(host, RESTORE)
+        if any(each["code"] == "peers" and each["text"] in cause for each in self._alarms(asked)):
+            return Action(host, WRITE_ROSTER)
+        return None
+
+    def _alarms(self, host: Host) -> list[dict[str, str]]:
+        return (host.status() or {}).get("cluster_alarms", [])
+
+    def _messages_without_file(self, host: Host) -> list[str]:
+        hosts = self._site.in_service
+        messages = self._traffic.envelopes(host)
+        return [message for message in messages if not any(self._traffic.has_file(each, message) for each in hosts)]
+
+    def _take(self, action: Action, cause: str) -> None:
+        host, command = action
+        self._traffic.take_stock()
+        if command == RESTORE:
+            owed = set().union(*self._traffic.owed.values())
+            self._restore(host)
+            self._traffic.owed[host] |= owed  # A restore that the product advises must lose nothing.
+            return
+        if command == WRITE_ROSTER:
+            self._site.write_roster()
+            return
+        done = self._site.type(host, command)
+        # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
+        if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
+            raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
+        if "raftcluster rejoin" in command and ("will be lost" in cause or "give up the data" in cause):
+            self._traffic.owed[host].clear()

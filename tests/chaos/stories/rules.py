@@ -1,0 +1,18 @@
+"""The four rules that every story must keep."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class Rule(Enum):
+    SURVIVAL = "What was acknowledged, and lies on a member that answers, survives unless its loss was confirmed."
+    ONE_HISTORY = "Two hosts that can reach each other do not both go on accepting changes for different histories."
+    ADVICE = "Advice is never refused, and leads to OK within five steps."
+    TRUE_OK = "A host that says OK has the data, accepts changes, and has its checks decided."
+
+
+class Violation(Exception):
+    def __init__(self, rule: Rule, text: str) -> None:
+        super().__init__(text)
+        self.rule = rule

@@ -1,0 +1,87 @@
+"""Plays stories side by side, shrinks one that fails, and reports."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+import threading
+import traceback
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.chaos.stories.events import Events
+from tests.chaos.stories.hosts import prepare
+from tests.chaos.stories.rules import Rule, Violation
+from tests.chaos.stories.site import Site, interrupted, pause
+from tests.chaos.stories.story import Story
+
+STAGGER_SECONDS = 1.5
+"""Stories begin this far apart, because forming a cluster takes the most processor time."""
+_beginning = threading.Lock()
+
+
+class Failure(NamedTuple):
+    story: Story
+    rule: Rule | None
+    """This is None if the story could not be played to its end."""
+    text: str
+    folder: Path
+
+
+def stories(directory: Path, chosen: Sequence[Story], at_once: int, *, shrinks: bool) -> bool:
+    """Return True if all stories keep the rules. The logs and data of the others stay in `directory`."""
+    prepare(directory)
+    failures = []
+    pool = ThreadPoolExecutor(at_once)
+    try:
+        playing = {pool.submit(play, directory, story): story for story in chosen}
+        for done in as_completed(playing):
+            if failure := done.result():
+                failures.append(failure)
+                print(f"FAILED {failure.story}\n    {failure.folder}: {failure.text}", flush=True)
+            else:
+                print(f"passed {playing[done]}", flush=True)
+        print(f"stories: {len(chosen)} run, {len(chosen) - len(failures)} passed, {len(failures)} failed", flush=True)
+        if failures:
+            shortest = min(failures, key=lambda each: len(each.story.events))
+            _report(shrink(shortest, partial(pool.map, partial(play, directory))) if shrinks else shortest)
+    finally:
+        interrupted.set()
+        pool.shutdown(cancel_futures=True)
+    return not failures
+
+
+def play(directory: Path, story: Story) -> Failure | None:
+    with _beginning:
+        pause(STAGGER_SECONDS)
+    folder = Path(tempfile.mkdtemp(prefix="", dir=directory))
+    try:
+        with closing(Site(story, folder)) as site:
+            site.note(f"# {story}")
+            Events(story, site).play()
+    except Violation as violation:
+        return Failure(story, violation.rule, str(violation), folder)
+    except Exception:  # noqa: BLE001 - the other stories go on
+        return Failure(story, None, traceback.format_exc(), folder)
+    shutil.rmtree(folder)
+    return None
+
+
+def shrink(failure: Failure, play_all: Callable[[Iterable[Story]], Iterable[Failure | None]]) -> Failure:
+    """Return a failure of the same rule, from whose story nothing more can be left out."""
+    for simpler in play_all(failure.story.simpler()):
+        if simpler and simpler.rule is failure.rule:
+            print(f"shrunk to {simpler.story}", flush=True)
+            return shrink(simpler, play_all)
+    return failure
+
+
+def _report(failure: Failure) -> None:
+    print((failure.folder / "transcript").read_text())
+    print(f"Broken rule: {failure.rule.value}" if failure.rule else "The story could not be played.")
+    print(failure.text)
+    print(f"To repeat it: ./run chaos --story '{failure.story}'", flush=True)

@@ -1,0 +1,159 @@
+"""The hosts of one story, the operator's terminal, and the manual's procedures for adding and retiring hosts."""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.chaos.stories.hosts import Bridge, Host, Outcome
+from tests.chaos.stories.story import ARBITER, OBSERVER, Story
+
+CLUSTER = "mail"
+LOOK_SECONDS = 1.5
+JOIN_SECONDS = 40.0
+
+interrupted = threading.Event()
+"""Once this is set, each story ends at its next pause."""
+
+
+def pause(seconds: float) -> None:
+    if interrupted.wait(seconds):
+        raise KeyboardInterrupt
+
+
+def looks(seconds: float) -> Iterator[None]:
+    """Yield at once, and then now and then until the time is over."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        yield
+        pause(LOOK_SECONDS)
+
+
+class Site:
+    """All that is done to the hosts goes into the file `transcript`. One thread uses a site."""
+
+    def __init__(self, story: Story, folder: Path) -> None:
+        self.folder = folder
+        self.has_roster = "roster" in story.traits
+        self.firewall_option = "" if "firewall" in story.traits else " --no-firewall"
+        self.hosts: dict[str, Host] = {}
+        self.in_service: list[Host] = []
+        """The operator wants these hosts to be OK, and takes all others to be gone for good."""
+        self._bridge = Bridge(folder)
+
+    def close(self) -> None:
+        for machine in (*self.hosts.values(), self._bridge):
+            machine.close()
+
+    def host(self, name: str) -> Host:
+        """Return the host of this name, which is installed at its first use."""
+        if name not in self.hosts:
+            self.hosts[name] = Host(name, self.folder / name, self._bridge)
+        return self.hosts[name]
+
+    def answering(self) -> list[Host]:
+        """Return the hosts in service whose nodes answer over the network."""
+        return [each for each in self.in_service if each.line != "cut" and each.status()]
+
+    def note(self, text: str) -> None:
+        with (self.folder / "transcript").open("a") as transcript:
+            print(time.strftime("%H:%M:%S"), text, file=transcript)
+
+    def type(self, host: Host, line: str) -> Outcome:
+        """Run a shell line that may have `&&`, `|` and `ssh`. A prompt is answered with the cluster's name."""
+        self.note(f"{host.name}# {line}")
+        for pipeline in line.split(" && "):
+            done = Outcome(0, CLUSTER)
+            for command in pipeline.split(" | "):
+                done = self._run(host, command, done.output)
+                if done.code:
+                    self.note(f"    exit code {done.code}: {done.errors.strip()}")
+                    return done
+        return done
+
+    def _run(self, host: Host, command: str, typed: str) -> Outcome:
+        match shlex.split(command):
+            case ["ssh", name, *words]:
+                other = self.host(name)
+                if other not in self.in_service or "cut" in (host.line, other.line):
+                    return Outcome(255, errors=f"ssh: no route to {name}")
+                return self._run(other, shlex.join(words), typed)
+            case ["systemctl", "start" | "stop" | "restart" as verb, "raftcluster"]:
+                return getattr(host, verb)()
+            case ["raftcluster", *words]:
+                return host.run(words, typed)
+            case _:
+                return host.shell(command)
+
+    def form(self, names: list[str]) -> None:
+        hosts = [self.host(name) for name in names]
+        self.in_service = list(hosts)
+        if self.has_roster:
+            self.write_roster()
+        else:
+            self.type(hosts[0], f"raftcluster init --name {CLUSTER} --node {names[0]}{self.firewall_option}")
+        self.gather(hosts[0])
+
+    def gather(self, first: Host) -> None:
+        """Start the only member of a new cluster, and let the other hosts in service join it."""
+        self.type(first, "systemctl start raftcluster")
+        for host in self.in_service:
+            if host is not first:
+                has_joined = any(self.join(host, first) for _ in looks(JOIN_SECONDS))
+                assert has_joined, f"{host.name} cannot join a new cluster"
+
+    def join(self, host: Host, member: Host) -> bool:
+        """Let an empty host join. Return False if that is refused."""
+        if self.has_roster:
+            return self.type(host, "systemctl start raftcluster").code == 0
+        invite = f"raftcluster invite {host.name}{' --observer' if host.name == OBSERVER else ''}"
+        options = f"--node {host.name}{' --arbiter' if host.name == ARBITER else ''}{self.firewall_option}"
+        join = f"raftcluster join {member.name}:9777 {options}"
+        if self.type(host, f"ssh {member.name} {invite} | {join} && systemctl start raftcluster").code:
+            return False
+        self.wait_for_role(host)
+        return True
+
+    def wait_for_role(self, host: Host) -> None:
+        """Give a host that has just started some time to find a leader, and to get its vote if it is to have one."""
+        for _ in looks(JOIN_SECONDS):
+            if (status := host.status()) and status["leader"] and status["role"] != "learner":
+                return
+
+    def retire(self, host: Host) -> None:
+        self.in_service = [each for each in self.in_service if each is not host]
+
+    def write_roster(self) -> None:
+        """List the hosts in service with a new secret, and restart those that run, one at a time."""
+        names = [each.name for each in self.in_service]
+        voters = [each for each in names if each != OBSERVER] or names
+        roster = {
+            "RAFTCLUSTER_NAME": CLUSTER,
+            "RAFTCLUSTER_PEERS": ",".join(voters),
+            "RAFTCLUSTER_OBSERVERS": ",".join(each for each in names if each not in voters),
+            "RAFTCLUSTER_SECRET_FILE": "/var/lib/secret",
+            "RAFTCLUSTER_NO_FIREWALL": "1" if self.firewall_option else "",
+        }
+        settings = " ".join(f"{name}={value}" for name, value in roster.items() if value)
+        self.note(f"# {', '.join(names)} get a new secret, and {settings}")
+        secret = secrets.token_hex(32)
+        for host in self.in_service:
+            host.variables |= roster
+            (host.folder / "secret").touch(0o600)
+            (host.folder / "secret").write_text(secret)
+            if host.is_running:
+                self.type(host, "systemctl restart raftcluster")
+                self.wait_for_role(host)
+
+    def repair(self, host: Host) -> None:
+        """Put the host's line and its clock right."""
+        if host.line != "good":
+            self.note(f"# the line of {host.name} is repaired")
+            host.set_line("good")
+        if host.clock_error_days:
+            self.note(f"# the clock of {host.name} is set right")
+            host.set_clock(0)

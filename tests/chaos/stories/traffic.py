@@ -1,0 +1,160 @@
+"""The changes, checks and held mail of a story, and the account of the hosts on which each must still lie."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import os
+import re
+import smtplib
+import string
+from collections import defaultdict
+from contextlib import closing, suppress
+
+from raftcluster import NodeHealth
+from raftcluster.errors import RaftclusterError
+from tests.chaos.stories.hosts import LMTP_PORT, Host
+from tests.chaos.stories.rules import Rule, Violation
+from tests.chaos.stories.site import Site, looks
+from tests.support.policy_client import PolicyClient
+
+CHANGE_SECONDS = 4.0
+HOLD_SECONDS = 30.0
+FALSE_OK_SECONDS = 15.0
+"""A host may say OK for this long while it fails, as in `tests/checkers/health.py`."""
+SPLIT_SECONDS = 45.0
+"""Hosts of different histories have this long to find each other."""
+COPY_SECONDS = 45.0
+"""A host that says OK may take 30 s to fetch a new message."""
+
+
+def is_ok(host: Host) -> bool:
+    status = host.status()
+    return status is not None and NodeHealth.from_status(status).exit_code == 0
+
+
+class Traffic:
+    """An *item* is the key of a change, the recipient of a check, or the id of a held message."""
+
+    def __init__(self, site: Site) -> None:
+        self.owed: defaultdict[Host, set[str]] = defaultdict(set)
+        """Maps each host to the acknowledged items that it had. Only a fault or a confirmed loss takes any away."""
+        self._site = site
+        self._acknowledged: set[str] = set()
+        self._bodies: dict[str, bytes] = {}
+        # The greylist may take addresses that differ only in digits to be the same.
+        self._words = map("".join, itertools.product(string.ascii_lowercase, repeat=3))
+
+    def flow(self) -> None:
+        """Offer a change, a check and a message to each node, and judge the answers."""
+        accepting = [host for host in self._site.hosts.values() if host.status() and self._use(host)]
+        self._site.note(f"# traffic is accepted by: {', '.join(each.name for each in accepting) or 'no host'}")
+        for one, other in itertools.combinations([each for each in accepting if each.line != "cut"], 2):
+            if all(self._are_split(one, other) for _ in looks(SPLIT_SECONDS)):
+                raise Violation(Rule.ONE_HISTORY, f"{one.name} and {other.name} accept changes that the other lacks")
+
+    def take_stock(self) -> None:
+        """Note what has arrived on the hosts in service."""
+        for host in self._site.in_service:
+            self.owed[host] |= self.found_on(host)
+
+    def found_on(self, host: Host) -> set[str]:
+        """Return the acknowledged items that the host's node has. A message needs its envelope and its intact file."""
+        try:
+            keys = host.client.config.keys("change/")
+            recipients = re.findall(r"check\w+@example\.org", "".join(host.client.greylist.records.export()))
+            messages = [each for each in self.envelopes(host) if self.has_file(host, each)]
+        except RaftclusterError:
+            return set()
+        return {*keys, *recipients, *messages} & self._acknowledged
+
+    def due_on(self, host: Host, items: set[str]) -> set[str]:
+        """Return those of the items that belong on this host. An arbiter keeps no messages."""
+        return {each for each in items if host.handles_mail or each not in self._bodies}
+
+    def envelopes(self, host: Host) -> list[str]:
+        pages = [host.client.quarantine.list()]
+        while pages[-1]["next"]:
+            pages.append(host.client.quarantine.list(pages[-1]["next"]))
+        return [message["id"] for page in pages for message in page["messages"]]
+
+    def has_file(self, host: Host, message: str) -> bool:
+        try:
+            return (host.data / "quarantine" / message).read_bytes().endswith(self._bodies.get(message, b""))
+        except FileNotFoundError:
+            return False
+
+    def check_survival(self) -> None:
+        """All hosts in service say OK, so each must have all that is owed."""
+        owed = set().union(*self.owed.values())
+        for _ in looks(COPY_SECONDS):
+            found = {host: self.found_on(host) for host in self._site.in_service}
+            lost = owed.difference(*found.values())
+            due = {host: self.due_on(host, owed) for host in found}
+            lacking = {host.name: sorted(due[host] - found[host]) for host in found if due[host] - found[host]}
+            if not lost and not lacking:
+                return
+        if lost:
+            hosts = ", ".join(host.name for host, items in self.owed.items() if items & lost)
+            raise Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
+        raise Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
+
+    def hold(self, host: Host, size: int = 100) -> bool:
+        """Hand a message to the host's quarantine, as Postfix would. Return True if it was acknowledged."""
+        body = base64.encodebytes(os.urandom(size)).replace(b"\n", b"\r\n")
+        with (
+            suppress(OSError),
+            host.visited(),
+            closing(smtplib.LMTP("127.0.0.1", LMTP_PORT, "postfix", timeout=HOLD_SECONDS)) as lmtp,
+        ):
+            lmtp.ehlo()
+            lmtp.mail("sender@example.net")
+            lmtp.rcpt("ann@example.org")
+            code, text = lmtp.data(b"X-Spam: Yes\r\n\r\n" + body)
+            if code == 250:
+                message = text.split()[-1].decode()
+                self._bodies[message] = body
+                self._acknowledge(host, message)
+                return True
+        return False
+
+    def _use(self, host: Host) -> bool:
+        """Return True if the host accepts a change. It must accept all traffic, or stop saying OK."""
+        for _ in looks(FALSE_OK_SECONDS):
+            is_changed = self._change(host) is not None
+            done = {"change": is_changed}
+            if host.handles_mail:
+                done |= {"check": self._check(host), "message": is_changed and self.hold(host)}
+            if all(done.values()) or not is_ok(host):
+                return is_changed
+        raise Violation(Rule.TRUE_OK, f"{host.name} says OK, but does not accept all traffic: {done}")
+
+    def _change(self, host: Host) -> str | None:
+        key = f"change/{host.name}-{next(self._words)}"
+        try:
+            host.client.config.set(key, 1, deadline=CHANGE_SECONDS)
+        except RaftclusterError:
+            return None
+        self._acknowledge(host, key)
+        return key
+
+    def _check(self, host: Host) -> bool:
+        """Return True if a new triplet is deferred. A host may do that alone, so it is owed once it is in a table."""
+        recipient = f"check{next(self._words)}@example.org"
+        with suppress(OSError, EOFError), host.visited(), PolicyClient("inet:127.0.0.1:10023") as postfix:
+            if postfix.ask(recipient=recipient).upper().startswith("DEFER"):
+                self._acknowledged.add(recipient)
+                return True
+        return False
+
+    def _acknowledge(self, host: Host, item: str) -> None:
+        self._acknowledged.add(item)
+        if host in self._site.in_service:
+            self.owed[host].add(item)
+
+    def _are_split(self, one: Host, other: Host) -> bool:
+        """Return True if `other` accepts a change without having one that `one` has accepted before."""
+        if (key := self._change(one)) and self._change(other):
+            with suppress(RaftclusterError):
+                return not other.client.config.keys(key, consistency="linearizable")
+        return False

@@ -1,0 +1,42 @@
+"""The choice of stories, their text, and the shrinking of one that fails."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.chaos.stories.events import Events
+from tests.chaos.stories.rules import Rule
+from tests.chaos.stories.runner import Failure, shrink
+from tests.chaos.stories.story import TRAITS, WEIGHTS, Story, generate, parse
+
+STORIES = [generate(seed) for seed in range(300)]
+
+
+def test_the_seeds_reach_every_shape_and_event() -> None:
+    shapes = {(story.voters, trait) for story in STORIES for trait in story.traits}
+    assert shapes == {(voters, trait) for voters in (1, 2, 3) for trait in TRAITS}
+    assert {event.kind for story in STORIES for event in story.events} == set(WEIGHTS)
+    assert set(WEIGHTS) <= set(vars(Events))
+
+
+def test_the_text_of_a_story_repeats_it() -> None:
+    assert [parse(str(story)) for story in STORIES] == STORIES
+
+
+@pytest.mark.parametrize("text", ["", "4: stop mx1", "2 tall: stop mx1", "2: play mx1", "2: stop", "2: stop mx9"])
+def test_a_wrong_text_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"not a story|values"):
+        parse(text)
+
+
+def test_shrinking_keeps_what_breaks_the_same_rule() -> None:
+    def play(story: Story) -> Failure | None:
+        if ("stop", "mx1") not in story.events:
+            return None
+        return Failure(story, Rule.SURVIVAL if "roster" in story.traits else Rule.ADVICE, "", Path())
+
+    failure = play(parse("3 roster firewall: kill mx2, stop mx1, renew mx3"))
+    assert str(shrink(failure, partial(map, play)).story) == "1 roster: stop mx1"
