@@ -179,7 +179,7 @@ def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(host
         if not has_marks:
             (hosts.folder / f"mx{number}.member").unlink()
     hosts.start(2, observers=observers)
-    eventually(lambda: "for mx3: " in run(hosts.folder / "mx2", "status").stderr, what="mx2 has heard of the observer")
+    eventually(lambda: "waiting for mx3" in run(hosts.folder / "mx2", "status").stderr, what="mx2 has heard of mx3")
 
     hosts.stop(2, 3)
     hosts.start(1, 2, observers=observers)

@@ -195,10 +195,10 @@ class EmptyHost:
                 self._wait({"this host": self._hindrance.text}, self._hindrance.public)
                 continue
             reasons: dict[str, str] = {}
-            has_member = False
+            members: list[str] = []
             for name, answer in self._survey():
                 if answer.state == MEMBER:
-                    has_member = True
+                    members.append(name)
                     is_due = time.monotonic() >= self._join_at
                     answer = self._ask(name, self._request()) if is_due else FormingAnswer(WAIT, self._failure)
                 if answer.state == INVITED:
@@ -209,8 +209,8 @@ class EmptyHost:
                     reasons[name] = f"the host at its address takes itself for {answer.text}; see --node"
             if self._is_stopped():  # The survey may be incomplete.
                 break
-            if has_member:
-                self._wait(reasons, "waiting to be admitted")
+            if members:
+                self._wait(reasons, "waiting to be admitted", members)
             elif own := self._reason_not_to_found():
                 self._wait({**reasons, self._name: own}, "waiting for a member of its former cluster")
             elif not reasons and first == self._name:
@@ -286,8 +286,10 @@ class EmptyHost:
         node_id = str(attempt.get("node_id", ""))
         return self._question._replace(wants_token=True, token_id=token_id, node_id=node_id)
 
-    def _wait(self, reasons: dict[str, str], public: str = _FOR_HOSTS) -> None:
-        text = "; ".join(f"for {name}: {reason}" for name, reason in sorted(reasons.items()))
+    def _wait(self, reasons: dict[str, str], public: str = _FOR_HOSTS, members: Collection[str] = ()) -> None:
+        """Report the reasons, and pause. Those of `members` come first, because only a member can admit this host."""
+        names = sorted(reasons, key=lambda name: (name not in members, name))
+        text = "; ".join(f"for {name}: {reasons[name]}" for name in names)
         text += "".join(f"; at its start this host found: {each}" for each in self._firewall_remedies)
         now = time.monotonic()
         if text != self._logged[0] or now - self._logged[1] >= FORMING_LOG_SECONDS:
