@@ -28,6 +28,8 @@ from tests.support.fork_server import ForkedChild, start_server
 COMMAND = "tests.chaos.stories.command"
 INTERPRETER = "STORY_INTERPRETER"
 CLOCK = Path("/var/lib/clock")
+CLOCK_SETTINGS = {"FAKETIME_TIMESTAMP_FILE": str(CLOCK), "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+"""libfaketime reads these while a process runs. Its fix would make threads spin while they wait for the interpreter."""
 COMMAND_SECONDS = 240.0
 STOP_SECONDS = 60.0
 FINAL_EXIT_CODES = (0, 13, 18)
@@ -58,7 +60,7 @@ class Outcome(NamedTuple):
 
 def prepare(folder: Path) -> None:
     """Start the process from which all commands are forked. They and the signers of certificates read `CLOCK`."""
-    variables = clock_variables(CLOCK)
+    variables = clock_variables(CLOCK) | CLOCK_SETTINGS
     interpreter = folder / "python"
     assignments = shlex.join(f"{name}={value}" for name, value in variables.items())
     interpreter.write_text(f'#!/bin/sh\n{assignments} exec {sys.executable} "$@"\n')
@@ -171,7 +173,7 @@ class Host(Machine):
             enter(self._bridge.pid, "net")
 
     def _environment(self) -> dict[str, str]:
-        return {"PATH": os.environ["PATH"], "STORY_HOST": str(self.pid), "FAKETIME_TIMESTAMP_FILE": str(CLOCK)}
+        return {"PATH": os.environ["PATH"], "STORY_HOST": str(self.pid), **CLOCK_SETTINGS}
 
     # ---- the service
 
