@@ -36,7 +36,7 @@ from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import Standing, to_remedy
+from raftcluster.membership.advice import MemberStanding, to_remedy
 from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.node_record import REJOINED, has_mail
@@ -209,7 +209,7 @@ def _join(
                 shutil.rmtree(stage)
             failure = _failure(errors, old["name"], is_untouched)
             if failure.code in ("no-quorum", "endorsement-needed"):
-                step = stored_step(directory, old, Standing.DAMAGED, ask=True)
+                step = stored_step(directory, old, MemberStanding.DAMAGED, ask=True)
                 if step["host"] != old["name"]:  # Otherwise the members know more than this node's data shows.
                     failure.remedy = to_remedy(step)
             raise failure

@@ -12,7 +12,7 @@ from raftcluster.consensus.receipts import Evidence
 from raftcluster.errors import NotRunning, RaftclusterError
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership.advice import START, Standing, new_step, to_remedy
+from raftcluster.membership.advice import START, MemberStanding, new_step, to_remedy
 from raftcluster.membership.reconciler import REMOVED
 from raftcluster.membership.stored_situation import stored_step
 from raftcluster.status import NextStep
@@ -49,11 +49,11 @@ def explain(path: Path, error: RaftclusterError) -> NextStep:
 def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> NextStep | None:
     """Return the next step if this node would refuse to start, and otherwise None. `node` is node.json."""
     if (directory.path / REMOVED).exists():
-        return stored_step(directory, node, Standing.REMOVED, ask=True)
+        return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     stored = read_object(directory.path / RECEIPTS) or {}
     evidence = Evidence.from_value(stored) if stored.get("cluster_id") == node["cluster_id"] else None
     if evidence is not None and node["node_id"] in evidence.excluded:
-        return stored_step(directory, node, Standing.DAMAGED, ask=True)
+        return stored_step(directory, node, MemberStanding.DAMAGED, ask=True)
     return None
 
 

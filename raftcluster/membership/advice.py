@@ -25,7 +25,7 @@ START: Final = "systemctl start raftcluster"
 STOP: Final = "systemctl stop raftcluster"
 
 
-class Standing(Enum):
+class MemberStanding(Enum):
     """What a host knows about a member. The value completes a sentence that begins with the member's name."""
 
     UP = "runs"
@@ -43,7 +43,7 @@ class Standing(Enum):
     GONE = "is gone for good"
 
 
-_LOST: Final = (Standing.GONE, Standing.DAMAGED, Standing.UNACCEPTED, Standing.EMPTY)
+_LOST: Final = (MemberStanding.GONE, MemberStanding.DAMAGED, MemberStanding.UNACCEPTED, MemberStanding.EMPTY)
 """These members never take part again with the data that they had."""
 
 
@@ -52,7 +52,7 @@ class Situation:
     """The members of a cluster as the host `me` knows them. All members are given by their names."""
 
     me: str
-    standings: Mapping[str, Standing]
+    standings: Mapping[str, MemberStanding]
     """This has every member, and `me` in any case."""
     voters: Collection[str]
     endorsers: Collection[str]
@@ -69,16 +69,16 @@ class Situation:
     has_app: bool = False
     """This is True if commands that work on a data directory need the option --app."""
 
-    def having(self, *standings: Standing) -> list[str]:
+    def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of these standings. Those that are likelier to have all data come first."""
         names = [name for name, standing in self.standings.items() if standing in standings]
         return sorted(names, key=lambda name: (name not in self.voters, name in self.asleep, name in self.away, name))
 
-    def supposing(self, name: str, standing: Standing) -> Situation:
+    def supposing(self, name: str, standing: MemberStanding) -> Situation:
         """Return the same situation with another standing of one member."""
         return replace(self, standings={**self.standings, name: standing})
 
-    def can_change_members(self, *standings: Standing) -> bool:
+    def can_change_members(self, *standings: MemberStanding) -> bool:
         """Return True if the members with these standings can decide a change of the members, and endorse it."""
         present = self.having(*standings)
         return all(is_endorsed(list(group), present) for group in (self.voters, self.endorsers or self.voters))
@@ -86,9 +86,11 @@ class Situation:
     def describe(self, name: str) -> str:
         """Return a sentence that says how this member is."""
         standing = self.standings[name]
-        if standing is Standing.OUTSIDE and name in self.asleep:
-            awaited = [each for each in self.endorsers if self.standings.get(each) is not Standing.UP and each != name]
-            if awaited and not self.can_change_members(Standing.UP):
+        if standing is MemberStanding.OUTSIDE and name in self.asleep:
+            awaited = [
+                each for each in self.endorsers if self.standings.get(each) is not MemberStanding.UP and each != name
+            ]
+            if awaited and not self.can_change_members(MemberStanding.UP):
                 return f"{name} runs, and waits for {' and '.join(sorted(awaited))} to endorse its new certificate"
             return f"{name} runs, and waits for a new certificate"
         return f"{name} {standing.value}"
@@ -115,13 +117,13 @@ def while_stopped(command: str) -> str:
 def next_step(situation: Situation) -> NextStep | None:
     """Return the step that comes first, or None if all members are up."""
     in_order = [
-        *situation.having(Standing.RECOVERED),
-        *situation.having(Standing.REMOVED, Standing.MOVED, Standing.FULL),
+        *situation.having(MemberStanding.RECOVERED),
+        *situation.having(MemberStanding.REMOVED, MemberStanding.MOVED, MemberStanding.FULL),
         *_silent_non_observers(situation),
-        *situation.having(Standing.FORKED, Standing.FOREIGN),
+        *situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN),
         *situation.having(*_LOST),
-        *situation.having(Standing.SILENT),
-        *situation.having(Standing.OUTSIDE),
+        *situation.having(MemberStanding.SILENT),
+        *situation.having(MemberStanding.OUTSIDE),
     ]
     return step_for(situation, in_order[0]) if in_order else None
 
@@ -131,26 +133,26 @@ def step_for(situation: Situation, name: str) -> NextStep:
     cause = situation.describe(name)
     me = situation.me
     match situation.standings[name]:
-        case Standing.SILENT:
+        case MemberStanding.SILENT:
             return _start(situation, name)
-        case Standing.RECOVERED:
+        case MemberStanding.RECOVERED:
             cause += f", and {me} still belongs to the old one; changes that only the old cluster has will be lost"
             return new_step(cause, me, _rejoin_with_token(situation, name))
-        case Standing.REMOVED | Standing.MOVED:
+        case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
-        case Standing.FULL:
+        case MemberStanding.FULL:
             return new_step(f"{cause}: free space on that disk, or see in dmesg why it hangs", name)
-        case Standing.FORKED:
+        case MemberStanding.FORKED:
             recover = while_stopped(_with_app(situation, "raftcluster recover --force"))
             choice = f"choose the version to keep, which loses the changes of the other, and run on its host: {recover}"
             return new_step(f"{cause}; {choice}", name)
-        case Standing.FOREIGN:
+        case MemberStanding.FOREIGN:
             choice = (
                 f"if that was made by mistake, run raftcluster destroy on {name}; if it is to replace this "
                 f"cluster, give up the data of {me} by running here: {_rejoin_with_token(situation, name)}"
             )
             return new_step(f"{cause}: {choice}", name, if_gone=_if_gone(situation, name))
-        case Standing.OUTSIDE | Standing.UP:
+        case MemberStanding.OUTSIDE | MemberStanding.UP:
             reason = situation.refusals.get(name, f"if this lasts, follow raftcluster status on {name}")
             return new_step(f"{cause}: {reason}", name)
         case _:
@@ -158,11 +160,11 @@ def step_for(situation: Situation, name: str) -> NextStep:
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:
-    return [name for name in situation.having(Standing.SILENT) if name not in situation.observers]
+    return [name for name in situation.having(MemberStanding.SILENT) if name not in situation.observers]
 
 
 def _if_gone(situation: Situation, name: str) -> NextStep:
-    return step_for(situation.supposing(name, Standing.GONE), name)
+    return step_for(situation.supposing(name, MemberStanding.GONE), name)
 
 
 def _start(situation: Situation, name: str) -> NextStep:
@@ -170,7 +172,7 @@ def _start(situation: Situation, name: str) -> NextStep:
     causes = [situation.describe(name)]
     if name in situation.away:
         causes = [f"{name} has given up its vote for a stop, and is not back"]
-    for other in situation.having(Standing.OUTSIDE):
+    for other in situation.having(MemberStanding.OUTSIDE):
         reason = f": {situation.refusals[other]}" if other in situation.refusals else ""
         causes.append(situation.describe(other) + reason)
     causes.append(f"if {name} runs already, repair the network path to {situation.addresses.get(name, 'it')}")
@@ -179,12 +181,12 @@ def _start(situation: Situation, name: str) -> NextStep:
 
 def _go_on_without(situation: Situation, name: str) -> NextStep:
     """Return the step for a member whose data is lost."""
-    if situation.can_change_members(Standing.UP):
+    if situation.can_change_members(MemberStanding.UP):
         return _replace(situation, name)
     if silent := _silent_non_observers(situation):
         return _start(situation, silent[0])
-    hindered = (Standing.FULL, Standing.OUTSIDE, Standing.FORKED)
-    if situation.can_change_members(Standing.UP, *hindered):  # `recover` refuses while a majority answers.
+    hindered = (MemberStanding.FULL, MemberStanding.OUTSIDE, MemberStanding.FORKED)
+    if situation.can_change_members(MemberStanding.UP, *hindered):  # `recover` refuses while a majority answers.
         return step_for(situation, situation.having(*hindered)[0])
     return _recover(situation)
 
@@ -192,14 +194,14 @@ def _go_on_without(situation: Situation, name: str) -> NextStep:
 def _replace(situation: Situation, name: str) -> NextStep:
     """Return the step by which the other members, who are enough for that, remove or replace this one."""
     cause = situation.describe(name)
-    member = situation.having(Standing.UP)[0]
+    member = situation.having(MemberStanding.UP)[0]
     match situation.standings[name]:
-        case Standing.GONE:
+        case MemberStanding.GONE:
             cause += "; held mail of which it had the only copy is lost"
             return new_step(cause, member, f"raftcluster members remove {name}")
-        case Standing.EMPTY:
+        case MemberStanding.EMPTY:
             return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
-        case Standing.UNACCEPTED:
+        case MemberStanding.UNACCEPTED:
             return new_step(cause, name, _rejoin_with_token(situation, member, is_member=True))
         case _:
             if_gone = None if name == situation.me else _if_gone(situation, name)
@@ -210,9 +212,9 @@ def _recover(situation: Situation) -> NextStep:
     """Return the step that makes a new cluster of the best survivor."""
     lost = [name for name in situation.having(*_LOST) if name not in situation.observers]
     cause = "; ".join(map(situation.describe, lost))
-    survivors = situation.having(Standing.UP, Standing.OUTSIDE, Standing.FULL)
+    survivors = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE, MemberStanding.FULL)
     if not survivors and len({*situation.voters, *situation.away}) > 1:  # `recover` refuses on the only voter.
-        survivors = situation.having(Standing.DAMAGED, Standing.UNACCEPTED)
+        survivors = situation.having(MemberStanding.DAMAGED, MemberStanding.UNACCEPTED)
     if not survivors:
         remedy = "move the data directory away, and restore a backup with raftcluster restore"
         return new_step(f"{cause}, and no other member has the data: {remedy}", situation.me)
@@ -221,7 +223,7 @@ def _recover(situation: Situation) -> NextStep:
     if set(situation.voters) != {host}:
         cause += f"; changes and held mail that have not reached {host} will be lost"
     # `recover` would count a node that still runs, although it can never take part again.
-    stops = [f"ssh {name} {STOP}" for name in situation.having(Standing.UNACCEPTED) if name != host]
+    stops = [f"ssh {name} {STOP}" for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
     return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))
 
 
@@ -229,10 +231,10 @@ def _ask_a_member(situation: Situation) -> NextStep:
     """Return the step for this host if it was removed or has moved. Firewalls may hide the members from it then."""
     me = situation.me
     cause = situation.describe(me)
-    members = situation.having(Standing.UP, Standing.OUTSIDE) or situation.having(Standing.SILENT)
+    members = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE) or situation.having(MemberStanding.SILENT)
     if not members:
         return new_step(f"{cause}: invite it on a member, and run raftcluster rejoin --invited ADDRESS here", me)
-    if situation.standings[me] is Standing.MOVED:
+    if situation.standings[me] is MemberStanding.MOVED:
         return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
     cause += "; if it is to be a member again, it rejoins with the held mail that it has"
     return new_step(cause, me, _rejoin_with_token(situation, members[0]))

@@ -24,7 +24,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.membership.advice import Standing
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.records import Member
 from raftcluster.membership.removal import Quorum
@@ -117,23 +117,23 @@ def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Ad
     return {name: address for name, address in addresses.items() if address not in joined}
 
 
-def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> Standing:
+def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> MemberStanding:
     """Return what the greeting at the address of a member without a link says about it. None means no answer.
 
     The signature is not checked, because a host that was put back to a snapshot may not know the key. So the result is
     only good for advice, which has the operator fetch a token from the member's host.
     """
     if greeting is None:
-        return Standing.SILENT
+        return MemberStanding.SILENT
     if greeting["cluster"] == cluster_id:
-        return Standing.OUTSIDE
+        return MemberStanding.OUTSIDE
     if greeting["cluster"] == NO_CLUSTER:
-        return Standing.EMPTY
+        return MemberStanding.EMPTY
     with suppress(FrameError, KeyError, TypeError, ValueError):
         values, _, _ = unpack(greeting[STATEMENT])
         if RecoveryStatement(*values).node_id == node_id and greeting.get(GIVEN_UP, True):
-            return Standing.RECOVERED
-    return Standing.FOREIGN
+            return MemberStanding.RECOVERED
+    return MemberStanding.FOREIGN
 
 
 class _RecoveredMember(NamedTuple):
@@ -181,7 +181,7 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*each) for node_id, each in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         """The members that belong to another cluster, by their ids."""
-        self._standings: dict[str, Standing] = {}
+        self._standings: dict[str, MemberStanding] = {}
         self._can_remove = False
         """True if this cluster has the quorum to remove a member."""
         self._other_clusters: dict[str, str] = {}
@@ -203,9 +203,9 @@ class RecoveryInquiry(Background):
         }
         return {code: text for code, text in alarms.items() if text}
 
-    def standings(self) -> dict[str, Standing]:
+    def standings(self) -> dict[str, MemberStanding]:
         """Return the standings of the members that have no link but answer, by their ids. Thread: any."""
-        return {node_id: each for node_id, each in self._standings.copy().items() if each is not Standing.SILENT}
+        return {node_id: each for node_id, each in self._standings.copy().items() if each is not MemberStanding.SILENT}
 
     def _recovered_alarm(self) -> str:
         recovered = sorted(self._recovered.values())

@@ -9,7 +9,7 @@ from typing import Any
 
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal.host import PRODUCT
-from raftcluster.membership.advice import Situation, Standing, next_step
+from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import product_name
 from raftcluster.membership.recovery_statement import standing_of
@@ -21,7 +21,7 @@ from raftcluster.transport.ports import Peer
 
 
 def stored_step(
-    directory: DataDirectory, node: Mapping[str, Any], own: Standing, *, ask: bool = False, has_app: bool = False
+    directory: DataDirectory, node: Mapping[str, Any], own: MemberStanding, *, ask: bool = False, has_app: bool = False
 ) -> NextStep:
     """Return the next step for a node that cannot take part, because it has the standing `own`.
 
@@ -35,7 +35,7 @@ def stored_step(
     voters_over_time = [set(link.content().voters) for link in keystore.chain()] or [set(names)]
     voters = [name for member, name in names.items() if member in voters_over_time[-1]]
     observers = [name for member, name in names.items() if not any(member in each for each in voters_over_time)]
-    standings = dict.fromkeys(names.values(), Standing.UP) | {me: own}
+    standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
     if ask and peers:
         with ThreadPoolExecutor(len(peers)) as pool:
             for learnt in pool.map(lambda peer: _ask(peer, node), peers):
@@ -55,14 +55,14 @@ def stored_step(
     return step
 
 
-def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, Standing]:
+def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, MemberStanding]:
     """Dial a peer, and return the standings that this shows, by name. The peer may know that this node was removed."""
     origin = node["listen"][0]
     try:
         with closing(dial_untrusted(peer.address, origin=origin)) as stream:
             greeting = stream.greeting
         standing = standing_of(greeting, node["cluster_id"], peer.node_id)
-        if standing is not Standing.OUTSIDE:
+        if standing is not MemberStanding.OUTSIDE:
             return {peer.label: standing}
         # The question is public, and the program's state machines are not known here.
         hello = {key: greeting.get(key) for key in ("product", "schema")}
@@ -71,6 +71,6 @@ def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, Standing]:
             stream.send({"member": node["node_id"]})
             answer = stream.receive()
     except RaftclusterError:
-        return {peer.label: Standing.SILENT}
+        return {peer.label: MemberStanding.SILENT}
     is_removed = isinstance(answer, dict) and answer.get("refused") == Removed.code
-    return {node["name"]: Standing.REMOVED} if is_removed else {}
+    return {node["name"]: MemberStanding.REMOVED} if is_removed else {}

@@ -19,7 +19,7 @@ from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableCo
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.lifecycle.stopped_host import RECEIPTS
-from raftcluster.membership.advice import Standing, to_remedy
+from raftcluster.membership.advice import MemberStanding, to_remedy
 from raftcluster.membership.stored_situation import stored_step
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
@@ -116,7 +116,7 @@ class Exclusions(Background):
     def _stop(self, reason: str, *, ask: bool = False) -> None:
         """Raise `Excluded`. With `ask`, the members are dialled for its remedy, which the tick thread must not do."""
         name = self._facts["name"]
-        step = stored_step(self._directory, self._facts, Standing.DAMAGED, ask=ask, has_app=self._has_app)
+        step = stored_step(self._directory, self._facts, MemberStanding.DAMAGED, ask=ask, has_app=self._has_app)
         raise Excluded(_cause(name, reason), subject=name, remedy=to_remedy(step))
 
     def _on_excluded(self, member: str, reason: str) -> None:

@@ -16,7 +16,7 @@ from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership import address_change
-from raftcluster.membership.advice import Standing
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.destruction_recorder import DestructionRecorder
@@ -173,18 +173,20 @@ class NodeMembership:
         host, port = self._facts["advertise"]
         return host, port
 
-    def standings(self, view: ClusterView) -> dict[str, Standing]:
+    def standings(self, view: ClusterView) -> dict[str, MemberStanding]:
         """Return what is known of the members without a link, and of this node if it is the cause. This never waits."""
         me = self._facts["node_id"]
         standings = self._inquiry.standings()
         refusal = self.reconciler.refusal
         if refusal is not None and refusal.code in _KEY_REFUSALS:
-            standings = {peer: Standing.UP if each is Standing.OUTSIDE else each for peer, each in standings.items()}
-            standings[me] = Standing.UNACCEPTED
+            standings = {
+                peer: MemberStanding.UP if each is MemberStanding.OUTSIDE else each for peer, each in standings.items()
+            }
+            standings[me] = MemberStanding.UNACCEPTED
         elif "key-lost" in self.reconciler.troubles():
-            standings[me] = Standing.DAMAGED
+            standings[me] = MemberStanding.DAMAGED
         elif "alone" in self.reconciler.troubles() and address_change.is_unannounced(self._facts, view):
-            standings[me] = Standing.MOVED
+            standings[me] = MemberStanding.MOVED
         return standings
 
     def bury(self, tombstone: bytes, source: str = "a file") -> str:

@@ -17,7 +17,7 @@ from tests.support.served import Cluster, Served
 
 USER, READERS, EDITORS = 61_000, 61_001, 61_002
 AS_USER = f"""
-import json, os, sys, encodings.idna, raftcluster, raftcluster.cli.variables
+import json, os, sys, encodings.idna, raftcluster, raftcluster.cli.variables, raftcluster.lifecycle.stopped_host
 from click.testing import CliRunner
 from raftcluster.cli.main import main
 raftcluster.Service, raftcluster.NodeHealth  # The user may not be able to read the checkout.

@@ -9,7 +9,7 @@ import pytest
 
 from raftcluster import Node, NodeHealth
 from raftcluster.internal import limits
-from raftcluster.membership.advice import START, Situation, Standing, next_step
+from raftcluster.membership.advice import START, MemberStanding, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.conditions import NodeSample, of_node, of_quorum
 from raftcluster.testing import Cluster
@@ -35,9 +35,11 @@ def test_in_every_situation_the_steps_are_accepted_and_end_soon(
 ) -> None:
     endorsers = {f"mx{number}" for number in range(1, size + 1)}
     names = [*sorted(endorsers), *observers]
-    for fates in product([Standing.UP, Standing.SILENT, Standing.GONE, Standing.DAMAGED], repeat=len(names)):
+    for fates in product(
+        [MemberStanding.UP, MemberStanding.SILENT, MemberStanding.GONE, MemberStanding.DAMAGED], repeat=len(names)
+    ):
         truth = dict(zip(names, fates, strict=True))
-        for me in (name for name in names if truth[name] is Standing.UP):
+        for me in (name for name in names if truth[name] is MemberStanding.UP):
             situation = Situation(me, truth, endorsers - {*away}, endorsers, observers, away)
             for _ in range(5):
                 situation = after_the_next_step(situation)
@@ -46,28 +48,28 @@ def test_in_every_situation_the_steps_are_accepted_and_end_soon(
 
 def after_the_next_step(truth: Situation) -> Situation:
     """Take the step of a host that cannot tell a lost member from a stopped one, past the checks of the product."""
-    gone = truth.having(Standing.GONE)
-    step = next_step(replace(truth, standings={**truth.standings, **dict.fromkeys(gone, Standing.SILENT)}))
+    gone = truth.having(MemberStanding.GONE)
+    step = next_step(replace(truth, standings={**truth.standings, **dict.fromkeys(gone, MemberStanding.SILENT)}))
     if step is None:
         return truth
     while step["host"] in gone:
         step = step["if_gone"]
     host = step["host"]
-    up = frozenset(truth.having(Standing.UP))
+    up = frozenset(truth.having(MemberStanding.UP))
     if step["command"] == START:
-        assert truth.standings[host] is Standing.SILENT
-        return replace(truth.supposing(host, Standing.UP), voters={*truth.voters, *{host} & {*truth.away}})
+        assert truth.standings[host] is MemberStanding.SILENT
+        return replace(truth.supposing(host, MemberStanding.UP), voters={*truth.voters, *{host} & {*truth.away}})
     if "recover" in step["command"]:
         assert host in up
-        assert not Quorum(frozenset(truth.endorsers), up.union(truth.having(Standing.SILENT))).has_quorum()
+        assert not Quorum(frozenset(truth.endorsers), up.union(truth.having(MemberStanding.SILENT))).has_quorum()
         assert truth.voters == {host} or "will be lost" in step["cause"]
-        return Situation(host, {host: Standing.UP}, {host}, {host})
+        return Situation(host, {host: MemberStanding.UP}, {host}, {host})
     leaving = host if "rejoin" in step["command"] else step["command"].removeprefix("raftcluster members remove ")
     quorum = Quorum(frozenset(truth.voters), up)
     quorum.check_removal(leaving, {})
     quorum.check_endorsers(leaving, truth.endorsers, truth.standings, {})
     if leaving == host:
-        return truth.supposing(host, Standing.UP)
+        return truth.supposing(host, MemberStanding.UP)
     assert leaving in gone
     rest = {name: standing for name, standing in truth.standings.items() if name != leaving}
     return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)

@@ -11,7 +11,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
-from raftcluster.membership.advice import Standing
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
@@ -151,18 +151,20 @@ class NodeSampler:
         )
         return sample, view
 
-    def _standings(self, view: ClusterView, links: Collection[str]) -> dict[str, Standing]:
+    def _standings(self, view: ClusterView, links: Collection[str]) -> dict[str, MemberStanding]:
         """Return what is known of the members that take no part, by their ids. This runs on the tick thread."""
         evidence = self._rollback_detector.evidence
-        proven = dict.fromkeys(evidence.forked, Standing.FORKED) | dict.fromkeys(evidence.excluded, Standing.DAMAGED)
+        proven = dict.fromkeys(evidence.forked, MemberStanding.FORKED) | dict.fromkeys(
+            evidence.excluded, MemberStanding.DAMAGED
+        )
         answers = self._membership.standings(view)
         # The evidence explains why a member has no link. It is outdated if that host has other data by now.
-        renewed = {member: each for member, each in answers.items() if each is not Standing.OUTSIDE}
+        renewed = {member: each for member, each in answers.items() if each is not MemberStanding.OUTSIDE}
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
 
-    def _refusals(self, standings: Mapping[str, Standing]) -> dict[str, str]:
+    def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
         """Return why members that run have no link, by their ids."""
         reasons = {peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS}
         if refusal := self._membership.reconciler.refusal:
-            reasons |= {peer: str(refusal) for peer, each in standings.items() if each is Standing.OUTSIDE}
+            reasons |= {peer: str(refusal) for peer, each in standings.items() if each is MemberStanding.OUTSIDE}
         return reasons
