@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from typing import Any, Final, cast
@@ -71,11 +71,15 @@ class Overview:
         self._extensions.complete_overview(overview, answers)
         return overview
 
-    def catching_up(self) -> list[str]:
-        """Return the ids of the linked members that are still getting the cluster's data. This waits as `read` does."""
+    def catching_up(self, lately_linked: Collection[str]) -> list[str]:
+        """Return the ids of the members that are still getting the cluster's data. This waits as `read` does.
+
+        Those that were `lately_linked` count although they have no link now, because a busy host may lose it briefly.
+        """
         if not self._is_started:
             return []
-        return [row["id"] for row in self.read()["members"] if row["linked"] and _is_catching_up(row)]
+        running = [row for row in self.read()["members"] if row["linked"] or row["id"] in lately_linked]
+        return [row["id"] for row in running if _is_catching_up(row)]
 
     def serve(self, stream: Stream) -> None:
         """Answer a member's question. This runs on the thread of the stream."""

@@ -55,10 +55,11 @@ def test_hosts_that_catch_up_do_not_cut_each_other_off(
             eventually(lambda number=number: generation() >= number)
         third = running.enter_context(raftcluster.Node.open(tmp_path / "mx3", ready_seconds=0))
         eventually(lambda: third.status()["leader"])
+        eventually(lambda: third.id in first._monitor.lately_linked())
         running.enter_context(raftcluster.Node.open(tmp_path / "mx2", ready_seconds=0))
 
         # The generation that has admitted mx3 has left mx2 out, and one that readmits mx2 would cut mx3 off.
-        eventually(lambda: "until mx3 has caught up" in caplog.text or generation() > 6)
+        eventually(lambda: "until mx3 has caught up" in caplog.text or generation() > 3)
         assert generation() == 3
         may_copy.set()
         eventually(lambda: len(first.status()["voters"]) == 3)

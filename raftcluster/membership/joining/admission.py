@@ -387,7 +387,9 @@ class Admission:
         """
         view = self._host.query("cluster", ClusterView.read)
         if view.pending is not None:
-            return
+            if view.pending.phase == "collect" or returning.node_id in view.pending.joiners:
+                return
+            raise busy(view.pending)  # It might end just before `return` is applied, which would then begin another.
         self._check_endorsers(view, returning)
         rank = ("observer", "learner", "voter").index
         behind = {*self._catching_up()} - {returning.node_id}

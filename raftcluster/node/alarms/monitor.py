@@ -151,6 +151,10 @@ class AlarmMonitor(Background):
         sample = self._sampler.sample()
         return first_step(sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full), alarms)
 
+    def lately_linked(self) -> set[str]:
+        """Return the ids of the peers that have had a link too recently to count as down."""
+        return self._tracker.lately_linked()
+
     def _on_message(self, peer: str, message: messages.Message) -> None:
         """Keep a peer's message for the next step. This runs on the tick thread."""
         self._received[peer] = (time.monotonic(), message)

@@ -194,6 +194,10 @@ class AlarmTracker:
             return []
         return self._announce(join_observers(self.alarms.values(), observers))
 
+    def lately_linked(self) -> set[str]:
+        """Return the peers that have had a link within about `DOWN_SECONDS`. Any thread may call this."""
+        return set(self._linked)
+
     def _note_links(self, sample: NodeSample, before: float) -> None:
         """Note the present links, and forget old links and messages. `before` is the time of the last step."""
         fresh = {each: at for each, at in self._direct.items() if self._now - at < ALARM_STALL_SECONDS}
