@@ -185,11 +185,12 @@ def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines:
         evidence = Evidence()
         evidence.excluded[node.id] = ROLLED_BACK
         receipts = cluster.path(0) / "receipts.json"
+        intact = receipts.read_bytes()
         receipts.write_text(json.dumps({"cluster_id": node.cluster_id, **evidence.to_value()}))
         with pytest.raises(raftcluster.Excluded, match=r"raftcluster (rejoin|recover)") as caught:
             cluster.start(0)
         assert ("--app MODULE:NAME" in caught.value.remedy) is bool(machines)
-        receipts.unlink()
+        receipts.write_bytes(intact)
         cluster.start(0)
 
 
