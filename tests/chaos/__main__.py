@@ -77,7 +77,7 @@ def main() -> int:
     parser.add_argument("--distance", action="store_true", help="only a far leader; see `distance`")
     parser.add_argument("--stories", type=int, default=0, metavar="N", help="only the stories of N seeds, from --seed")
     parser.add_argument("--story", type=parse, action="append", default=[], metavar="TEXT", help="only this story")
-    parser.add_argument("--at-once", type=int, default=10, metavar="N", help="stories side by side (default: 10)")
+    parser.add_argument("--at-once", type=int, default=6, metavar="N", help="stories side by side (default: 6)")
     parser.add_argument("--no-shrink", action="store_true", help="report a failing story as it is")
     wanted = parser.parse_args()
     if os.geteuid() != 0:

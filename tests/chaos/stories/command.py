@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import pkgutil
+import platform
 import sys
 from importlib import import_module
 
@@ -20,6 +21,7 @@ raftcluster.set_interpreter(os.environ[INTERPRETER])
 
 def main() -> None:
     enter(os.environ["STORY_HOST"], "net", "uts", "mnt")
+    platform._uname_cache = None  # It has the name of the machine on which the imports were made.
     try:
         command(prog_name="raftcluster")
     except SystemExit as end:

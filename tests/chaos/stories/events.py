@@ -111,7 +111,7 @@ class Events:
         self.wipe(host)
 
     def snapshot(self, host: Host) -> None:
-        if (host.data / "node.json").exists():
+        if host.has_data:
             self._site.note(f"# a snapshot of {host.name} is taken")
             self._snapshots[host] = set(self._traffic.owed[host])
             host.take_snapshot()

@@ -187,6 +187,10 @@ class Host(Machine):
         return self._node is not None and not self.is_running
 
     @property
+    def has_data(self) -> bool:
+        return (self.data / "node.json").exists()
+
+    @property
     def can_start(self) -> bool:
         """This is the condition of the unit."""
         return (self.data / "VERSION").exists() or "RAFTCLUSTER_PEERS" in self.variables

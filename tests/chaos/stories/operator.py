@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -55,12 +56,19 @@ class Operator:
         """Return what to do next and its cause, or None if all is OK."""
         seen: list[Action | bool] = []
         for _ in looks(PATIENCE_SECONDS):
-            troubled = [host for host in self._site.in_service if not is_ok(host)]
+            troubled = [host for host in self._site.in_service if not self._is_done(host)]
             advised = self._ask(troubled)
             seen.append(advised[0] if advised else not troubled)
             if seen[-1] and seen[-STEADY_LOOKS:] == seen[-1:] * STEADY_LOOKS:
                 return advised
         raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {self._said}")
+
+    def _is_done(self, host: Host) -> bool:
+        """The alarm about a member that is gone takes some seconds, so an OK does not count while one is listed."""
+        return is_ok(host) and not any(map(self._is_gone, self._members(host)))
+
+    def _members(self, host: Host) -> list[str]:
+        return [each["name"] for each in (host.status() or {}).get("members", [])]
 
     def _ask(self, hosts: list[Host]) -> tuple[Action, str] | None:
         """Return the first advice that is more than to wait. A failed service catches the eye first."""
@@ -85,15 +93,17 @@ class Operator:
         """Return the step's command, or the repair that its cause names in words. None means to wait."""
         host = self._site.host(step["host"])
         cause = step["cause"]
-        if step["command"]:
-            return None if step["command"] == START and host.is_running else Action(host, step["command"])
-        if "choose the version to keep" in cause or "by running here" in cause:
-            return Action(asked, cause.rpartition(": ")[2])
+        if step["command"] and not (step["command"] == START and host.is_running):
+            return Action(host, step["command"])
+        if unlisted := re.search(r"there does not list (\w+), run on \1: (.*)", cause):
+            return Action(asked, unlisted[2]) if is_ok(host) and asked.name not in self._members(host) else None
+        if choice := re.search(r"To keep that of (\w+), run on \1: (.*)", cause):
+            return Action(self._site.host(choice[1]), choice[2])
         if "quarantine-former" in cause:
             return Action(host, "rm -r /var/lib/raftcluster/quarantine-former/*")
         if "on no member" in cause and (lost := self._messages_without_file(host)):
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
-        if "restore a backup" in cause and not self._site.answering():
+        if "restore a backup" in cause and not any(each.has_data for each in self._site.in_service):
             return Action(host, RESTORE)
         if any(each["code"] == "peers" and each["text"] in cause for each in self._alarms(asked)):
             return Action(host, WRITE_ROSTER)
@@ -122,5 +132,5 @@ class Operator:
         # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
         if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
             raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
-        if "raftcluster rejoin" in command and ("will be lost" in cause or "give up the data" in cause):
-            self._traffic.owed[host].clear()
+        if "will be lost" in cause and (rejoin := re.search(r"(?:ssh (\w+) )?raftcluster rejoin", command)):
+            self._traffic.owed[self._site.host(rejoin[1] or host.name)].clear()
