@@ -142,16 +142,8 @@ def step_for(situation: Situation, name: str) -> NextStep:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
             return new_step(f"{cause}: free space on that disk, or see in dmesg why it hangs", name)
-        case MemberStanding.FORKED:
-            recover = while_stopped(_with_app(situation, "raftcluster recover --force"))
-            choice = f"choose the version to keep, which loses the changes of the other, and run on its host: {recover}"
-            return new_step(f"{cause}; {choice}", name)
-        case MemberStanding.FOREIGN:
-            choice = (
-                f"if that was made by mistake, run raftcluster destroy on {name}; if it is to replace this "
-                f"cluster, give up the data of {me} by running here: {_rejoin_with_token(situation, name)}"
-            )
-            return new_step(f"{cause}: {choice}", name, if_gone=_if_gone(situation, name))
+        case MemberStanding.FORKED | MemberStanding.FOREIGN:
+            return _choose(situation, name)
         case MemberStanding.OUTSIDE | MemberStanding.UP:
             reason = situation.refusals.get(name, f"if this lasts, follow raftcluster status on {name}")
             return new_step(f"{cause}: {reason}", name)
@@ -176,7 +168,34 @@ def _start(situation: Situation, name: str) -> NextStep:
         reason = f": {situation.refusals[other]}" if other in situation.refusals else ""
         causes.append(situation.describe(other) + reason)
     causes.append(f"if {name} runs already, repair the network path to {situation.addresses.get(name, 'it')}")
+    if situation.can_change_members(MemberStanding.SILENT):  # Their firewalls would hide a removal from this host.
+        me = situation.me
+        causes.append(
+            f"if raftcluster status there does not list {me}, run on {me}: {_rejoin_with_token(situation, name)}"
+        )
     return new_step("; ".join(causes), name, START, _if_gone(situation, name))
+
+
+def _choose(situation: Situation, name: str) -> NextStep:
+    """Return the step for a member that runs with other data. Its cause has the commands for either choice."""
+    me = situation.me
+    keeper = next(iter(situation.having(MemberStanding.UP)), me)
+    can_replace = situation.can_change_members(MemberStanding.UP)
+    if can_replace:
+        commands = [f"ssh {name} {STOP}"]
+    else:  # Members that answer during a forced recovery would be left to go on as a second cluster.
+        others = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
+        commands = [f"ssh {each} {STOP}" for each in others]
+        commands.append(while_stopped(_with_app(situation, "raftcluster recover")))
+    commands.append(f"{_invite(situation, name, is_member=can_replace)} | ssh {name} {_rejoin(situation, keeper)}")
+    commands.append(f"ssh {name} {START}")
+    cause = (
+        f"{situation.describe(name)}. Choose the data to keep; what only the other side has will be lost. "
+        f"To keep that of {name}, follow raftcluster status there, or if that does not list {me}, "
+        f"run on {me}: {_rejoin_with_token(situation, name)}. "
+        f"To keep that of {keeper}, run on {keeper}: {' && '.join(commands)}"
+    )
+    return new_step(cause, name, if_gone=_if_gone(situation, name))
 
 
 def _go_on_without(situation: Situation, name: str) -> NextStep:
@@ -242,14 +261,23 @@ def _ask_a_member(situation: Situation) -> NextStep:
 
 def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = False) -> str:
     """Return the shell line by which this host gets a token from `member`, and rejoins with it."""
-    me = situation.me
-    invite = f"raftcluster members replace {me} {me}" if is_member else f"raftcluster invite {me}"
-    if me in situation.observers and not is_member:
+    invite = _invite(situation, situation.me, is_member=is_member)
+    return while_stopped(f"ssh {member} {invite} | {_rejoin(situation, member)}")
+
+
+def _invite(situation: Situation, name: str, *, is_member: bool) -> str:
+    """Return the command that prints a token for the host `name`."""
+    invite = f"raftcluster members replace {name} {name}" if is_member else f"raftcluster invite {name}"
+    if name in situation.observers and not is_member:
         invite += " --observer"
-    if source := _ip_address(situation.addresses.get(me, "")):
+    if source := _ip_address(situation.addresses.get(name, "")):
         invite += f" --address {source}"
-    rejoin = _with_app(situation, f"raftcluster rejoin --invited {situation.addresses.get(member, 'ADDRESS')}")
-    return while_stopped(f"ssh {member} {invite} | {rejoin}")
+    return invite
+
+
+def _rejoin(situation: Situation, member: str) -> str:
+    """Return the command that reads a token, and rejoins through `member`."""
+    return _with_app(situation, f"raftcluster rejoin --invited {situation.addresses.get(member, 'ADDRESS')}")
 
 
 def _ip_address(address: str) -> str:

@@ -270,6 +270,10 @@ class Reconciler(Background):
         names = self._host.query("cluster", lambda tables, _: ClusterTables(tables).enabled())
         check_understood(names, self._features, self._host.name)
 
+    def other_chains(self) -> frozenset[str]:
+        """While this node is isolated, return the ids of the peers that lack its latest manifest. Thread: any."""
+        return self._readmission.other_chains if self.refusal else frozenset()
+
     def _state(self, view: ClusterView) -> NodeState:
         status = self._voters.status([each.node_id for each in view.live().values() if each.role == "learner"])
         now = time.monotonic()

@@ -35,7 +35,7 @@ from raftcluster.transport.mint import Signer
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
-_KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown", "chain-forked")
+_KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
 """A node whose readmission is refused with one of these codes needs a token."""
 
 
@@ -177,6 +177,11 @@ class NodeMembership:
         """Return what is known of the members without a link, and of this node if it is the cause. This never waits."""
         me = self._facts["node_id"]
         standings = self._inquiry.standings()
+        # A member that has slept through a renewal catches up. One that took part in it was put back since.
+        awake = {peer for peer, member in view.live().items() if not member.asleep_since}
+        for peer in self.reconciler.other_chains() & awake:
+            if standings.get(peer) is MemberStanding.OUTSIDE:
+                standings[peer] = MemberStanding.FORKED
         refusal = self.reconciler.refusal
         if refusal is not None and refusal.code in _KEY_REFUSALS:
             standings = {

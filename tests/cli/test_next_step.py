@@ -34,18 +34,20 @@ class Hosts:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.services: dict[str, Service] = {}
+        self.addresses = {f"mx{number}": ("127.0.0.1", port) for number, port in enumerate(free_ports(3), 1)}
 
     def form(self, size: int) -> None:
-        first, *others = [("127.0.0.1", port) for port in free_ports(size)]
-        raftcluster.init(self.folder / "mx1", cluster="test", node="mx1", listen=first, mail=False)
+        raftcluster.init(self.folder / "mx1", cluster="test", node="mx1", listen=self.addresses["mx1"], mail=False)
         self.start("mx1")
         self.wait_for_ok()
-        for number, listen in enumerate(others, 2):
-            name = f"mx{number}"
-            token = str(self["mx1"].members.invite(name))
-            joined(self.folder / name, address=first, token=token, node=name, listen=listen)
-            self.start(name)
-            self.wait_for_ok()
+        for number in range(2, size + 1):
+            self.add(f"mx{number}")
+
+    def add(self, name: str) -> None:
+        token = str(self["mx1"].members.invite(name))
+        joined(self.folder / name, address=self.addresses["mx1"], token=token, node=name, listen=self.addresses[name])
+        self.start(name)
+        self.wait_for_ok()
 
     def __getitem__(self, name: str) -> Node:
         return self.services[name].node
@@ -80,12 +82,20 @@ class Hosts:
 
     def take(self, step: NextStep) -> None:
         for command in step["command"].split(" && "):
-            if command == START:
-                self.start(step["host"])
-            elif command == STOP:
-                self.stop(step["host"])
+            host = command.split()[1] if command.startswith("ssh ") else step["host"]
+            if command.endswith(START):
+                self.start(host)
+            elif command.endswith(STOP):
+                self.stop(host)
             else:
                 self._run_pipe(step["host"], command)
+
+    def keep_data_of(self, name: str) -> None:
+        """Wait until this host offers a choice between two versions of the data, and choose its own."""
+        words = f"To keep that of {name}, run on {name}: "
+        step = self.step_with(name, words)
+        assert step["command"] == ""
+        self.take({**step, "host": name, "command": step["cause"].partition(words)[2]})
 
     def _run_pipe(self, here: str, pipe: str) -> None:
         text = "test\n"  # `recover` asks for the name of the cluster.
@@ -210,3 +220,28 @@ def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hos
     hosts.put_back("mx3")
     hosts.take(hosts.step_with("mx3", "members replace mx3 mx3"))
     hosts.wait_for_ok()
+
+
+def test_a_host_that_went_back_to_before_its_partner_joined_is_not_taken_for_the_survivor(hosts: Hosts) -> None:
+    hosts.form(1)
+    hosts.snapshot("mx1")
+    hosts.add("mx2")
+    hosts["mx2"].config.set("kept", 1)
+    hosts.stop("mx2")
+    hosts.put_back("mx1")
+    hosts.start("mx2")
+    hosts.keep_data_of("mx2")
+    hosts.wait_for_ok()
+    assert hosts["mx1"].config.get("kept") == 1
+
+
+def test_a_member_that_runs_another_cluster_is_brought_back_without_a_recovery(hosts: Hosts) -> None:
+    hosts.form(3)
+    cluster_id = hosts["mx1"].status()["cluster_id"]
+    hosts.stop("mx3")
+    shutil.rmtree(hosts.folder / "mx3")
+    raftcluster.init(hosts.folder / "mx3", cluster="test", node="mx3", listen=hosts.addresses["mx3"], mail=False)
+    hosts.start("mx3")
+    hosts.keep_data_of("mx1")
+    hosts.wait_for_ok()
+    assert hosts["mx3"].status()["cluster_id"] == cluster_id

@@ -75,6 +75,22 @@ def after_the_next_step(truth: Situation) -> Situation:
     return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)
 
 
+def test_the_only_voter_replaces_a_forked_observer_because_it_cannot_be_recovered() -> None:
+    standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
+    cause = next_step(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"]))["cause"]
+    assert "raftcluster members replace web web | ssh web raftcluster rejoin --invited" in cause
+    assert "raftcluster recover" not in cause
+
+
+@pytest.mark.parametrize(("silent", "may_be_removed"), [(["mx2"], False), (["mx2", "mx3"], True)])
+def test_a_host_that_a_silent_majority_may_have_removed_names_the_way_back(
+    silent: list[str], may_be_removed: bool
+) -> None:
+    standings = {"mx1": MemberStanding.UP, **dict.fromkeys(silent, MemberStanding.SILENT)}
+    cause = next_step(Situation("mx1", standings, standings, standings))["cause"]
+    assert ("raftcluster rejoin --invited" in cause) == may_be_removed
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 

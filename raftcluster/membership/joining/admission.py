@@ -187,6 +187,8 @@ class Admission:
             if link.content().sequence == since if isinstance(since, int) else _has_root(link, since):
                 stream.send({"chain": [each.values() for each in found[position:]]})
                 return
+        if isinstance(since, int) and all(link.content().sequence < since for link in found):
+            raise rejected(protocol.CHAIN_BEHIND, f"{self._host.name} has not seen the latest certificates")
         raise rejected(protocol.CHAIN_UNKNOWN, "the chain of manifests here does not hold that root or number")
 
     def _is_member(self, node_id: Value) -> bool:

@@ -45,6 +45,8 @@ REJOIN_CONTEXT: Final = "raftcluster-rejoin-v1"
 READMISSION_CONTEXT: Final = "raftcluster-return-v1"
 CHAIN_UNKNOWN: Final = "chain-unknown"
 """Error code of a chain request for an unknown root or number."""
+CHAIN_BEHIND: Final = "chain-behind"
+"""Error code of a chain request for a number that is later than all that the member has."""
 KEYS: Final = 8
 """Keys that a member that asks for readmission may prove: it holds those of a few generations."""
 
@@ -202,9 +204,9 @@ def request_chain(
     """Fetch the public chain of the host at `address`; it is not verified. `since`: hash of a root, or number of a
     link.
 
-    Raises `Rejected` (`chain-unknown`) when the host does not have that root or link, `OtherCluster` when it names
-    another cluster than `cluster_id`, and `Unavailable` for any other refusal, since an unauthenticated host proves
-    nothing; `LinkRefused`, `FrameError`.
+    Raises `Rejected` (`chain-unknown`, `chain-behind`) when the host does not have that root or link, `OtherCluster`
+    when it names another cluster than `cluster_id`, and `Unavailable` for any other refusal, since an unauthenticated
+    host proves nothing; `LinkRefused`, `FrameError`.
     """
     with closing(dial_untrusted(address, hello, origin=origin)) as stream:
         theirs = stream.greeting["cluster"]
@@ -223,7 +225,7 @@ def request_chain(
         answer = stream.receive()
         if isinstance(answer, dict) and "refused" in answer:
             error = refusal(answer)
-            if error.code == CHAIN_UNKNOWN:
+            if error.code in (CHAIN_UNKNOWN, CHAIN_BEHIND):
                 raise error
             raise Unavailable(f"{address[0]}:{address[1]} shows no chain of manifests: {error}", subject=stream.address)
         if not isinstance(answer, dict) or not isinstance(answer.get("chain"), list):

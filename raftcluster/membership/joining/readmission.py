@@ -22,6 +22,7 @@ from typing import Any
 from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, Unavailable
 from raftcluster.membership import manifest_chain
 from raftcluster.membership.joining.join_protocol import (
+    CHAIN_BEHIND,
     NONCE_BYTES,
     READMISSION_CONTEXT,
     field,
@@ -60,6 +61,8 @@ class ReadmissionClient:
         self._node_id = node_id
         self._hello = hello
         self._is_stopping = is_stopping
+        self.other_chains: frozenset[str] = frozenset()
+        """When they were last asked, the peers with these ids had an earlier chain, or a forked one. Thread: any."""
 
     def attempt(self, peers: Iterable[Peer], presented: int) -> StoredTrust | None:
         """Ask the peers in turn. Returns the new trust, already stored, or None when this node has missed nothing.
@@ -78,12 +81,17 @@ class ReadmissionClient:
             try:
                 if (trust := self._ask(peer, known[-1], presented)) is not None:
                     return trust
+                self.other_chains -= {peer.node_id}
                 is_current = True  # as far as that peer knows: it may have missed the same generations
             except Removed:
                 raise
             except RaftclusterError as error:
                 log.debug("readmission through %s has failed: %s", peer.node_id, error)
                 errors.append(error)
+                if error.code in (CHAIN_BEHIND, "chain-forked"):
+                    self.other_chains |= {peer.node_id}
+                else:
+                    self.other_chains -= {peer.node_id}
         refusals = [error for error in errors if not isinstance(error, Unavailable)]
         if is_current and not refusals:
             return None

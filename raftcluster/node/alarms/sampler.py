@@ -159,7 +159,8 @@ class NodeSampler:
         )
         answers = self._membership.standings(view)
         # The evidence explains why a member has no link. It is outdated if that host has other data by now.
-        renewed = {member: each for member, each in answers.items() if each is not MemberStanding.OUTSIDE}
+        same_cluster = (MemberStanding.OUTSIDE, MemberStanding.FORKED)
+        renewed = {member: each for member, each in answers.items() if each not in same_cluster}
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
 
     def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
