@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.errors import NotRunning, RaftclusterError
+from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.advice import START, MemberStanding, new_step, to_remedy
@@ -59,7 +60,8 @@ def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> 
 
 def _without_data(path: Path, host: str) -> NextStep:
     cause = f"{path} holds no node"
-    if os.environ.get("RAFTCLUSTER_PEERS") or Mark(path, os.environ.get("RAFTCLUSTER_MARKS") or None).file.exists():
+    folders = (os.environ.get("RAFTCLUSTER_MARKS") or None, MARKS)  # A shell does not have the service's variables.
+    if os.environ.get("RAFTCLUSTER_PEERS") or any(os.path.exists(Mark(path, each).file) for each in folders):
         return new_step(f"{cause}; this host has a list of peers, and joins them by itself", host, START)
     remedy = "run raftcluster status on a member, and take the step for a host that is gone for good"
     return new_step(f"{cause}: if this host has lost its data, {remedy}; if no member is left, restore a backup", host)

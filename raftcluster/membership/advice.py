@@ -256,7 +256,12 @@ def _ask_a_member(situation: Situation) -> NextStep:
     if situation.standings[me] is MemberStanding.MOVED:
         return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
     cause += "; if it is to be a member again, it rejoins with the held mail that it has"
-    return new_step(cause, me, _rejoin_with_token(situation, members[0]))
+    rejoin = new_step(cause, me, _rejoin_with_token(situation, members[0]))
+    silent = _silent_non_observers(situation)
+    if silent and situation.having(MemberStanding.UP) and not situation.can_change_members(MemberStanding.UP):
+        cause = f"{situation.describe(me)}, and too few members run to admit it: {situation.describe(silent[0])}"
+        return new_step(cause, silent[0], START, if_gone=rejoin)
+    return rejoin
 
 
 def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = False) -> str:

@@ -14,6 +14,7 @@ import pytest
 import raftcluster
 from raftcluster import Excluded, Node, Removed, Service
 from raftcluster.internal import limits
+from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership import recovery_statement
 from raftcluster.membership.tables import ClusterView
 from raftcluster.status import NextStep
@@ -245,3 +246,12 @@ def test_a_member_that_runs_another_cluster_is_brought_back_without_a_recovery(h
     hosts.keep_data_of("mx1")
     hosts.wait_for_ok()
     assert hosts["mx3"].status()["cluster_id"] == cluster_id
+
+
+def test_an_empty_host_with_a_mark_of_the_service_is_told_to_start(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.lifecycle.stopped_host.MARKS", str(hosts.folder))
+    assert hosts.step("mx1")["command"] == ""
+    Mark(hosts.folder / "mx1", hosts.folder).file.touch()
+    assert hosts.step("mx1")["command"] == START

@@ -91,6 +91,14 @@ def test_a_host_that_a_silent_majority_may_have_removed_names_the_way_back(
     assert ("raftcluster rejoin --invited" in cause) == may_be_removed
 
 
+def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> None:
+    standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
+    situation = Situation("mx2", standings, standings, standings)
+    step = next_step(situation)
+    assert (step["host"], step["command"]) == ("mx3", START)
+    assert "rejoin --invited" in next_step(situation.supposing("mx3", MemberStanding.UP))["command"]
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 
