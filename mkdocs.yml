@@ -98,6 +98,7 @@ nav:
           - cluster/members.md
           - cluster/leader.md
           - cluster/certificates.md
+          - cluster/time.md
           - cluster/access.md
           - cluster/alarms.md
           - cluster/monitoring.md

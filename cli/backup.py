@@ -203,8 +203,13 @@ def _show_summary(found: dict[str, Any]) -> None:
 @app_option
 @node_options
 @click.option("--name", help="Name of the new cluster.", show_default="that of the old one")
+@click.option(
+    "--today",
+    metavar="YYYY-MM-DD",
+    help="Confirm this host's clock with today's date. Cluster time then begins at the clock, not at the backup's.",
+)
 @reason_option
-def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, reason: str) -> None:
+def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, today: str | None, reason: str) -> None:
     """Create a cluster with the state in the backup FILE.
 
     FILE may be - for standard input. This host becomes the only member. Start its node with `raftcluster serve`. The
@@ -218,7 +223,15 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
         new["node"] = None
     with _stored(file) as stored:
         done = raftcluster.restore(
-            data_directory(), stored, cluster=name, reason=reason, author=author(), progress=progress, **program, **new
+            data_directory(),
+            stored,
+            cluster=name,
+            today=today,
+            reason=reason,
+            author=author(),
+            progress=progress,
+            **program,
+            **new,
         )
     keys = ", the mail log's export and other keys" if done.mail else " and the keys"
     progress(

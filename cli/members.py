@@ -157,6 +157,19 @@ def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
 
 
 @members.command()
+@click.argument("today")
+def confirm_clock(today: str) -> None:
+    """Confirm the leader's clock after the cluster was off for days.
+
+    Run this on the leader when the alarm `clock` asks for it. TODAY is today's date as YYYY-MM-DD, which you take from
+    another source than this host's clock. Cluster time jumps to the clock, and the held mail, triplets and rows that
+    have expired by then are deleted.
+    """
+    control().members.confirm_clock(today)
+    output.result({"today": today}, "the clock is confirmed, and cluster time follows it")
+
+
+@members.command()
 @click.argument("product")
 @reason_option
 def rename_product(product: str, reason: str) -> None:

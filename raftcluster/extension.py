@@ -287,6 +287,15 @@ class RecordedFiles(ABC):
     def is_recorded(self, name: str) -> bool:
         """Return True if the file still has its record. Only then is a backup incomplete without it."""
 
+    def count_expired(self, rows_of: Callable[[str], Iterable[tuple[bytes, bytes]]], time: int) -> int:
+        """Return how many restored files have expired, so that `restore` can warn. The extension is not open.
+
+        Args:
+            rows_of: Returns the keys and values of the table with the name `MACHINE.TABLE`.
+            time: The host's clock, in milliseconds since the epoch.
+        """
+        return 0
+
     @abstractmethod
     def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
         """Write the files durably into the data directory of a new cluster. The extension is not open.

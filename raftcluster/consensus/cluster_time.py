@@ -13,6 +13,10 @@ Stamps in the log never decrease, and a change of leader shifts them by at most 
    quorum knows, and from the median of wall clocks only if none of them knows the time.
 4. Wall clocks are read when their message leaves, not when it is queued.
 
+A lone voter is a quorum, so a median far ahead counts only as far as a second host's clock confirms it. Without that, a
+restarted leader *holds the time back*: it continues from the last stamp, as if the cluster had never been off. The time
+then jumps once, when the clock is set right, or when a second host or the operator confirms it.
+
 Times are milliseconds as floats here, while a stamp in the log is an integer.
 """
 
@@ -22,6 +26,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from raftcluster.internal import limits
+from raftcluster.internal.time_jumps import LARGE_JUMP_MS, unconfirmed_ms
 
 FRESH_MS = 5_000.0
 """A peer's wall clock counts towards the median for this long."""
@@ -31,6 +36,8 @@ STEER_MS = 100.0
 """A leader chooses the rate at most this often, however many entries it stamps."""
 CORRECTION_MS = 5_000.0
 """The rate is chosen to close the gap to the median in this time, as far as `limits.CLOCK_SLEW` allows."""
+IDLE_STAMP_MS = 3_600_000
+"""An idle leader stamps an empty entry at this interval, so that the last stamp tells when the cluster last ran."""
 
 
 class Known(NamedTuple):
@@ -71,6 +78,10 @@ class ClusterTime:
         """Since `_noted_at`, cluster time runs this many times as fast as boot time. A follower's rate is 1."""
         self._peer_clocks: dict[str, _PeerClocks] = {}
         """Maps each peer to the clocks that it has sent last."""
+        self._is_held_back = False
+        """This is True while this leader's time leaves out how long the cluster was off."""
+        self.can_jump: Callable[[], bool] = lambda: True
+        """Time that was held back waits with its jump until this returns True."""
 
     def _elapsed(self) -> float:
         return self._boot() - self._noted_at
@@ -107,6 +118,7 @@ class ClusterTime:
             time = max(time, slowest_course)
         self._note(time, term)
         self._rate = 1.0
+        self._is_held_back = False
 
     def known(self) -> Known | None:
         """Return the estimate to send with an acknowledgement, or None if this node has none."""
@@ -135,11 +147,28 @@ class ClusterTime:
             if "time_floor" not in self._disabled:
                 time = max(time, last)
         median = self._median(term, voters, me)
-        if median is not None:
-            wanted_slew = (median - time) / CORRECTION_MS
+        goal = None if median is None else self._confirmed(median, time, term)
+        if goal is not None:
+            if self._is_held_back and goal > time - LARGE_JUMP_MS and self.can_jump():
+                self._is_held_back = False
+                time = max(time, goal)
+            wanted_slew = (goal - time) / CORRECTION_MS
             self._rate = 1.0 + max(-limits.CLOCK_SLEW, min(limits.CLOCK_SLEW, wanted_slew))
+        elif median is not None:
+            self._rate = 1.0
         self._note(time, term)
         return self._time
+
+    def jump(self, time: float) -> None:
+        """Move ahead to `time`, which the operator has confirmed."""
+        self._is_held_back = False
+        self._note(max(time, self._extrapolate()), self._term)
+
+    def lag(self, term: int, voters: Collection[str], me: str) -> float:
+        """Return the milliseconds by which cluster time is behind the quorum's median, or 0 if either is unknown."""
+        median = self._median(term, voters, me)
+        now = self.now()
+        return 0.0 if median is None or now is None else median - now
 
     def skews(self, term: int, voters: Collection[str], me: str) -> dict[str, float]:
         """Return for each node the milliseconds by which its wall clock is ahead of the quorum's median.
@@ -149,10 +178,21 @@ class ClusterTime:
         median = self._median(term, voters, me)
         if median is None:
             return {}
-        walls = {me: self.wall()}
-        for peer, clocks in self._fresh(term).items():
-            walls[peer] = clocks.wall + self._boot() - clocks.received_at
+        walls = {me: self.wall(), **self._peer_walls(term)}
         return {node: wall - median for node, wall in walls.items()}
+
+    def _peer_walls(self, term: int) -> dict[str, float]:
+        """Return what the wall clocks of the peers show by now, whether they vote or not."""
+        return {peer: clocks.wall + self._boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
+
+    def _confirmed(self, median: float, time: float, term: int) -> float | None:
+        """Return how far cluster time may follow the `median` from `time`, or None if a second clock is lacking."""
+        if not unconfirmed_ms(time, median):
+            return median
+        walls = sorted([self.wall(), *self._peer_walls(term).values()])
+        if len(walls) < 2 or walls[-2] < time - LARGE_JUMP_MS:
+            return None
+        return min(median, walls[-2])
 
     def _fresh(self, term: int) -> dict[str, _PeerClocks]:
         """Return the clocks of the peers that have lately answered in `term`."""
@@ -191,5 +231,8 @@ class ClusterTime:
             latest_term, time = max(estimates)
             self._note(time, latest_term)
         else:
-            self._note(max(last, median), term)
+            is_new_cluster = last <= 0
+            goal = median if is_new_cluster else self._confirmed(median, last, term)
+            self._is_held_back = goal is None
+            self._note(last if goal is None else max(last, goal), term)
         return True

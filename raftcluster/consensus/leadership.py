@@ -56,6 +56,8 @@ class Leadership:
         self._transfer: _Transfer | None = None
         self._is_campaign_requested = False
         """This is true once the target of the transfer has caught up and was told to campaign."""
+        self.time_lag = 0.0
+        """Cluster time was this many milliseconds behind the median of the clocks when `skews` were measured."""
         self.skews: dict[str, float] = {}
         """At the leader, this maps each node to the milliseconds by which its wall clock is ahead of the median."""
         self._next_clock_check_at = 0.0
@@ -159,6 +161,7 @@ class Leadership:
         engine = self._engine
         self._next_clock_check_at = now + CLOCK_CHECK_SECONDS
         self.skews = self._clock.skews(engine.term, engine.journal.voters(), engine.me)
+        self.time_lag = self._clock.lag(engine.term, engine.journal.voters(), engine.me)
         own_skew = abs(self.skews.get(engine.me, 0.0))
         if own_skew > 1000 * limits.CLOCK_ALARM_SECONDS and now >= self._next_clock_transfer_at:
             self._next_clock_transfer_at = now + RETRY_SECONDS

@@ -66,11 +66,12 @@ class Members:
         features: Collection[str] = (),
         on_renaming: Callable[[str, str, str], None] = lambda old, new, author: None,
         recorded_files: Sequence[CountedFiles] = (),
+        on_clock_confirmed: Callable[[str], None] = lambda today: None,
     ) -> None:
         """`resolve` returns a name's addresses for the firewall rules; None without firewall rules. `on_moved` has this
         node link with a member at another address before the tables have it. `features` are those that this program
         supports. `on_renaming` gives a member's new name what is stored under the old one. `recorded_files` are
-        the kinds of files that a removal must not lose."""
+        the kinds of files that a removal must not lose. `on_clock_confirmed` carries out `confirm_clock`."""
         self._host = host
         self._resolve = resolve
         self._quorum = quorum
@@ -78,6 +79,7 @@ class Members:
         self._features = features
         self._on_renaming = on_renaming
         self._recorded_files = recorded_files
+        self._on_clock_confirmed = on_clock_confirmed
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -190,6 +192,23 @@ class Members:
             administer(self._host, ["product", product], author, reason)
 
     arename_product = twin(rename_product)
+
+    def confirm_clock(self, today: str) -> None:
+        """Confirm that the leader's clock is right, so that cluster time that is days behind jumps to it.
+
+        Call this on the leader. Whatever has expired by that clock is deleted, and leases end before their holders
+        expect it. Nothing happens if cluster time is within three days of the clock.
+
+        Args:
+            today: Today's date as YYYY-MM-DD. Take it from another source than this host's clock.
+
+        Raises:
+            Rejected: The clock shows another date, this node is not the leader, or cluster time is days ahead.
+        """
+        self._on_clock_confirmed(today)
+        self._host.propose(MACHINE, ["mark"])  # The new time is durable once an entry has it.
+
+    aconfirm_clock = twin(confirm_clock)
 
     def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> list_[str]:
         """Name the members that should lead, in place of those that were named before.

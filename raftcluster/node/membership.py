@@ -84,7 +84,14 @@ class NodeMembership:
         voters = EngineVoters(host)
         resolve = invitation_resolver(facts)
         self.members = Members(
-            host, resolve, voters.quorum, self._on_moved, features, self._on_renaming, recorded_files
+            host,
+            resolve,
+            voters.quorum,
+            self._on_moved,
+            features,
+            self._on_renaming,
+            recorded_files,
+            voters.confirm_clock,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)

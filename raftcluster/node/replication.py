@@ -24,7 +24,7 @@ from raftcluster.membership.node_record import REJOINED, has_mail, mail_field
 from raftcluster.membership.recovery_statement import public_statement
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.migration import is_migration
-from raftcluster.node import startup
+from raftcluster.node import startup, time_jump
 from raftcluster.node.arbiter import arbiter_hello
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.surroundings import Surroundings
@@ -113,6 +113,7 @@ class Replication:
         """The replica knows the members of this revision of the cluster's tables."""
         self._await_snapshot_after_rejoin()
         self._follow_members()
+        self.replica.clock.can_jump = lambda: time_jump.can_jump(self.replica)
         self._on_checkpoint()
 
     def start(self, rollback_detector: RollbackDetector) -> None:

@@ -13,6 +13,7 @@ from raftcluster.membership.reconciler import VoterStatus
 from raftcluster.membership.records import rejected
 from raftcluster.membership.removal import Quorum
 from raftcluster.membership.tables import ClusterView
+from raftcluster.node import time_jump
 from raftcluster.transport.certificates import BACKDATED
 
 
@@ -29,6 +30,10 @@ class EngineVoters:
     @staticmethod
     def _quorum(replica: Replica) -> Quorum:
         return Quorum(replica.journal.voters(), frozenset({replica.me, *replica.guard.linked}))
+
+    def confirm_clock(self, today: str) -> None:
+        """Carry out `Members.confirm_clock`."""
+        self._runtime.call(lambda replica: time_jump.confirm_clock(replica, today))
 
     def status(self, learners: Collection[str]) -> VoterStatus:
         """Return the voters, whether they are changing, and which of the `learners` have caught up."""

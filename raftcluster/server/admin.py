@@ -163,6 +163,10 @@ class RemoteMembers(ApiPart):
     def preferred(self) -> Value:
         """Return the sorted names of the members that are preferred as the leader."""
 
+    @CALLS.declared("members.confirm_clock")
+    def confirm_clock(self, today: str) -> Value:
+        """Confirm the leader's clock with today's date, so that cluster time that is days behind jumps to it."""
+
     @CALLS.declared("members.rename_product")
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> Value:
         """Give the cluster's product another name. Then restart the nodes one by one with it."""

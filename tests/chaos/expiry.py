@@ -5,9 +5,13 @@ from __future__ import annotations
 import importlib.util
 import shutil
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+
+import pytest
 
 from raftcluster.errors import RaftclusterError
 from tests.support.helpers import eventually
@@ -36,14 +40,14 @@ class Dated(Served):
 
 
 @contextmanager
-def switched_off(folder: Path, size: int) -> Iterator[list[Served]]:
+def switched_off(folder: Path, size: int, end: Callable[[Served], object] = Served.kill) -> Iterator[list[Served]]:
     with Cluster(folder, size, Dated) as cluster:
         for _ in range(size - 1):
             cluster.grow()
         cluster.nodes[0].client.config.set("kept", 7)
         eventually(cluster.settled, SECONDS)
         for node in cluster.nodes:
-            node.kill()
+            end(node)
         yield cluster.nodes
 
 
@@ -77,6 +81,11 @@ def wait_until_renewed(*nodes: Served) -> None:
         assert node.client.config.get("kept") == 7
 
 
+def day_of(node: Served) -> int:
+    """Return the node's cluster time in days from today."""
+    return round((node.client.status()["cluster_time_ms"] / 1000 - time.time()) / 86_400)
+
+
 def wait_for_log(node: Served, text: str) -> None:
     eventually(lambda: text in node.log(), SECONDS, text)
 
@@ -84,7 +93,23 @@ def wait_for_log(node: Served, text: str) -> None:
 def test_a_cluster_of_one(tmp_path: Path) -> None:
     with switched_off(tmp_path, 1) as nodes:
         start(200, *nodes)
+        wait_for_log(nodes[0], "cluster time is 200 days behind")  # No second host can tell whether the clock is right.
+        nodes[0].client.members.confirm_clock(str(datetime.now(UTC).date() + timedelta(200)))
+        assert day_of(nodes[0]) == 200
         wait_until_renewed(*nodes)
+
+
+@pytest.mark.parametrize(("shown", "true"), [(40, 0), (365, 0), (40, 10), (200, 200)])
+def test_the_partner_of_a_lone_voter_tells_the_date(tmp_path: Path, shown: int, true: int) -> None:
+    with switched_off(tmp_path, 2, Served.stop) as (a, b):
+        start(shown, b)
+        wait_for_log(b, f"cluster time is {shown} days behind")
+        assert day_of(b) == 0
+        start(true, a)
+        eventually(lambda: len(b.client.status()["voters"]) == 2, SECONDS, "both vote")
+        eventually(lambda: day_of(b) == true, SECONDS, "the true date")
+        if shown == true:
+            wait_until_renewed(a, b)
 
 
 def test_all_at_once_and_again_after_years(tmp_path: Path) -> None:

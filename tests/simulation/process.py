@@ -158,6 +158,7 @@ class Process:
             else:
                 self.checker.violate("exception", f"{self.name} cannot start: {error!r}")
             return
+        self.replica.clock.can_jump = lambda: self.checker.time.allow_jump(self.name, world.time)
         if self._wiped:
             self.checker.violate("empty disk", f"{self.name} takes part again under its old id")
         if self.options.copy_seconds:  # Other runs keep the log for no member, so that they have many snapshots.

@@ -2,7 +2,8 @@
 
 What is promised: stamps never decrease; within one timeline the time runs at most 5 % off true time, but for the delay
 of the message from which a new leader continues; wall clocks decide nothing. A timeline begins where a leader can ask
-no peer that knows the time: the first leader, or one after all have restarted at once.
+no peer that knows the time: the first leader, or one after all have restarted at once. Another begins where
+such a leader has held the time back for want of a second clock, and jumps.
 
 So the checker follows, beside each message, how fresh what the receiver then knows is. When a leader begins to stamp,
 its knowledge is `received - sent` late and has been running at its own rate since; that much more is allowed between
@@ -146,6 +147,13 @@ class Timekeeping:
         self._late += sample.received - sample.sent + running
         self._early += running
         self._samples[name] = Sample(term, now, now, sample.timeline)
+
+    def allow_jump(self, name: str, now: float) -> bool:
+        """Begin a timeline, because the leader `name` is about to end holding the time back."""
+        self.timelines += 1
+        self.timeline_beginnings.append(now)
+        self._samples[name] = self._samples[name]._replace(timeline=self.timelines)
+        return True
 
     def _asked(self, name: str, term: int, now: float, voters: Collection[str]) -> Sample | None:
         known = [

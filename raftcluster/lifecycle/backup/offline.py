@@ -23,7 +23,10 @@ from raftcluster.consensus.operations import NO_OP
 from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageRefusal
+from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.time_jumps import Rewindable, unconfirmed_ms
+from raftcluster.leases.machine import EXPIRIES, LeaseMachine
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership import audit_trail
@@ -121,6 +124,21 @@ class StoppedNode(Closing):
             last_key, _ = rows[-1]
             start = last_key + b"\0"
 
+    def set_time(self, now: int, extensions: Iterable[object]) -> None:
+        """Have `found_cluster` begin at the cluster time `now`, which the operator has confirmed."""
+        if now < self.applier.stamp:
+            overlay = self.applier.overlay
+            overlay.begin()
+            leases = LeaseMachine()
+            tables = overlay.view(leases.name, leases.tables)
+            while tables.scan(EXPIRIES, limit=1):  # A lease that ends in the far future would block its name.
+                leases.tick(tables, 2 * limits.TIME_MS)
+            for each in extensions:
+                if isinstance(each, Rewindable):
+                    each.rewind(lambda machine: overlay.view(machine.name, machine.tables), now)
+            overlay.commit()
+        self.applier.stamp = now
+
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:
         """Write the state as that of the cluster that `genesis` creates, with `node_id` as its only voter.
 
@@ -130,7 +148,9 @@ class StoppedNode(Closing):
         Raises:
             StorageFull, StorageFailed: The state cannot be written. Nothing has changed.
         """
-        now = max(self.applier.stamp, int(time.time() * 1000))
+        stamp = self.applier.stamp
+        wall = int(time.time() * 1000)
+        now = stamp if unconfirmed_ms(stamp, wall) else max(stamp, wall)
         overlay = self.applier.overlay
         machine = ClusterMachine()
         overlay.begin()

@@ -30,6 +30,7 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.time_jumps import DAY_MS, check_today, is_large
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, verify
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
@@ -88,6 +89,7 @@ def restore(
     features: Sequence[str] | None = None,
     outlet: SystemLog | None = None,
     firewall: bool = True,
+    today: str | None = None,
     reason: str = "",
     author: str = "",
     progress: Callable[[str], None] = lambda text: None,
@@ -109,6 +111,8 @@ def restore(
         machines, extensions: What the program will pass to `Node.open`. They must fit the tables in the backup.
         features: The features that the program supports. With None, only the library's own features are checked.
         outlet: The system log that gets the event of the restore, as for `Node.open`.
+        today: Today's date as YYYY-MM-DD, which confirms this host's clock. Cluster time then begins at that clock,
+            even if the backup's time is more than three days earlier, or is later.
 
     Returns:
         The names and ids of the new cluster and its node.
@@ -117,12 +121,17 @@ def restore(
         BackupDamaged: The file was changed or cut off, or holds no cluster.
         BackupForeign: The backup is of another product, or has tables, features or a format that this program cannot
             use.
-        Rejected: A name or an address is invalid.
+        Rejected: A name or an address is invalid, or the clock does not show `today`.
         StorageRefusal: The directory is not empty.
         StorageFull: The disk has no room for the tables.
         Refusal: The file cannot be read, or the firewall cannot be used, as for `init`.
     """
     summary = verify(file)
+    wall = int(time.time() * 1000)
+    if today is not None:
+        check_today(today, wall)
+    elif is_large(age := wall - summary.cluster_time_ms):
+        progress(_describe_age(age))
     node = _own_name(summary, progress) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     before = firewall_record(listen, firewall, progress)
@@ -149,6 +158,12 @@ def restore(
             former = state.view()
             if former.facts is None:
                 raise BackupDamaged(f"{file} holds no cluster", subject=summary.path, remedy="use another backup")
+            for kind in summary.files:
+                if expired := kinds[kind].count_expired(state.rows, wall):
+                    progress(
+                        f"warning: by this host's clock, {expired} of the {kind} have expired; "
+                        "the node deletes them as soon as cluster time follows that clock"
+                    )
             name = cluster or former.facts.name
             facts = replace(former.facts, cluster_id=cluster_id, name=name, product=product, founder=node_id)
             generation = state.last_generation + 1
@@ -156,6 +171,8 @@ def restore(
             keystore = Keystore(directory, cluster_id, node_id)
             genesis = first_generation(keystore, generation, facts, node, advertise, product)
             origin = attributed(["restored", former.facts.cluster_id, summary.index], author, node, reason)
+            if today is not None:
+                state.set_time(wall, chosen)
             state.found_cluster(genesis, origin, node_id, revision)
             state.reset_log()
             index = state.last[0] + 1
@@ -179,6 +196,19 @@ def restore(
             )
         directory.remove(RESTORE)
     return Restored(name, cluster_id, node, node_id, generation, index, summary, mail)
+
+
+def _describe_age(age_ms: int) -> str:
+    """Return the warning about a backup whose time is far from this host's clock."""
+    if age_ms > 0:
+        return (
+            f"warning: by this host's clock the backup is {age_ms / DAY_MS:.0f} days old; cluster time continues from "
+            "the backup's until a second host joins, or you run `raftcluster members confirm-clock`"
+        )
+    return (
+        f"warning: the backup's cluster time is {-age_ms / DAY_MS:.0f} days ahead of this host's clock; "
+        "if the clock is right, empty the directory and restore again with --today YYYY-MM-DD"
+    )
 
 
 def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:

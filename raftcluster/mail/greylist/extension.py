@@ -10,7 +10,9 @@ from typing import Any, Final, Protocol
 from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
+from raftcluster.internal.time_jumps import Rewindable
 from raftcluster.internal.two_hosts import GREYLIST_ALONE
+from raftcluster.machine import StateMachine, Tables
 from raftcluster.mail.greylist import audit
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders
 from raftcluster.mail.greylist.api import Greylist
@@ -21,6 +23,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
 from raftcluster.mail.greylist.remote import CALLS
 from raftcluster.mail.greylist.reply import to_format
+from raftcluster.mail.greylist.rewind import rewind_greylist
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.status import ClusterOverview
 
@@ -39,7 +42,7 @@ class DecisionLog(Protocol):
     def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None: ...
 
 
-class GreylistExtension(Extension):
+class GreylistExtension(Extension, Rewindable):
     """Has `greylist` once it is open."""
 
     name = "greylist"
@@ -56,6 +59,9 @@ class GreylistExtension(Extension):
         self._parts = ExitStack()
         self.machines = (self._machine, ListsMachine())
         self.activity = Activity()
+
+    def rewind(self, tables_of: Callable[[StateMachine], Tables], time: int) -> None:
+        rewind_greylist(tables_of(self._machine), time)
 
     def open(self, context: NodeContext) -> None:
         host = context.host

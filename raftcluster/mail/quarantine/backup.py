@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -12,8 +12,9 @@ from raftcluster import codec
 from raftcluster.errors import Unavailable
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.mail.quarantine.census import Census
-from raftcluster.mail.quarantine.machine import MESSAGES, NAME, Content, UnknownMessage, read_message
+from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message
 from raftcluster.mail.quarantine.store import MessageStore
 
 if TYPE_CHECKING:
@@ -58,6 +59,10 @@ class MessageFiles(RecordedFiles):
 
     def count_only_on(self, node_id: str) -> int:
         return self._census.count_only_on(node_id)
+
+    def count_expired(self, rows_of: Callable[[str], Iterable[tuple[bytes, bytes]]], time: int) -> int:
+        end = NUMBER.pack(time + 1)
+        return sum(key < end for key, _ in rows_of(f"{NAME}.{EXPIRIES}"))
 
     def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
         store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.

@@ -27,6 +27,7 @@ from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
 from raftcluster.internal.background import Background
+from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import id_at
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -73,6 +74,7 @@ class FormerMail(Background):
         self._has_files = False
         self._failure = ""
         self._next_comparison = 0.0
+        self._started_at = int(time.time() * 1000)
 
     def troubles(self) -> dict[str, str]:
         """Return the alarms by their codes. Never waits."""
@@ -137,7 +139,7 @@ class FormerMail(Background):
         """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
         node = self._context.node
         query = partial(self._context.host.query, NAME)
-        query(lambda tables, now: None, consistency="linearizable", deadline=LOOK_SECONDS)
+        now = query(lambda tables, now: now, consistency="linearizable", deadline=LOOK_SECONDS)
         row = self._context.local.get(_KEY)
         noted = _Inheritance(*codec.unpack(row)) if row else None
         if noted is not None and noted.cluster_id == node.facts["cluster_id"]:
@@ -147,7 +149,10 @@ class FormerMail(Background):
             raise Unavailable("this node is no member yet", subject=node.name)
         founded_at = min(joined.values())
         newest = query(partial(_read_newest_before, id_at(founded_at)))
-        found = _Inheritance(node.facts["cluster_id"], newest, founded_at, joined[node.id] if noted else 0)
+        # Cluster time may be held back at that of an old backup, while the former cluster's went on with the clocks.
+        founded_at += unconfirmed_ms(now, time.time() * 1000)
+        changed_at = joined[node.id] + unconfirmed_ms(joined[node.id], self._started_at)
+        found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if noted else 0)
         self._context.local.put(_KEY, codec.pack(list(found)))
         return found
 

@@ -8,10 +8,12 @@ changes nothing.
 from __future__ import annotations
 
 import hashlib
+import math
 import re
 import smtplib
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -22,19 +24,22 @@ from raftcluster.errors import Refusal
 from raftcluster.extension import MemberLinks
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.host import Host
+from raftcluster.internal.time_jumps import DAY_MS, unconfirmed_ms
+from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import Quarantine, cut
+from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine, cut
 from raftcluster.mail.quarantine.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.index import SearchIndex
-from raftcluster.mail.quarantine.machine import UnknownMessage
+from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.settings import read_settings
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus
 from raftcluster.storage.local import LocalStore
@@ -84,6 +89,7 @@ class HeldMail:
         self.copies = Copies(host, links, local, self.store, members)
         self._only_copies = OnlyCopies(host.id, members, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
+        self._host = host
         self._naming = threading.Lock()
         self._loop = ""
         self.room = StoreRoom(host, self.store, self.copies.limits_of_others)
@@ -121,6 +127,7 @@ class HeldMail:
                     size=len(message),
                     reference=ident,
                     reason=cut(first.get("subject", "")),
+                    lifetime=self._host.query(NAME, _read_lifetime),
                     id=ident,
                     deadline=QUARANTINE_CAPTURE_SECONDS,
                 )
@@ -221,3 +228,15 @@ class HeldMail:
             return smtplib.SMTP(*self._release, local_hostname=HELO, timeout=limits.QUARANTINE_CLAIM_SECONDS / 4)
         except OSError as error:
             raise OSError(f"{sockets.text(self._release)} (--release, a service in master.cf): {error}") from error
+
+
+def _read_lifetime(tables: ReadTables, now: int) -> float:
+    """Return the lifetime of a new message, which must outlast the jump of cluster time that is held back."""
+    jump_ms = unconfirmed_ms(now, time.time() * 1000)
+    if not jump_ms:
+        return QUARANTINE_SECONDS
+    # Whole days keep a repeated capture the same command.
+    lifetime = read_settings(tables).retention + math.ceil(jump_ms / DAY_MS) * 86_400
+    if lifetime == QUARANTINE_SECONDS:  # This very number would stand for the retention.
+        lifetime += 1
+    return min(lifetime, QUARANTINE_MAX_SECONDS)

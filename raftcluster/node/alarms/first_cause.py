@@ -27,6 +27,8 @@ def first_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> NextStep
     """Return the next step, given at least one alarm. Missing members come first, because most commands need them."""
     if step := next_step(situation):
         return step
+    if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
+        alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=_rank)
     host = alarm.subject if alarm.subject in situation.standings else situation.me
     return new_step(str(alarm), host, _COMMANDS.get(alarm.code, ""))

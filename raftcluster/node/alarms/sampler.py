@@ -132,6 +132,7 @@ class NodeSampler:
             older=[peer for peer in links if not self._rollback_detector.can_send(peer, "alarms")],
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
+            time_lag=replica.leadership.time_lag / 1000,
             unresolved=self._unresolved,
             disk_wait=max(self._disk.waiting(), log_wait),
             commit_index=replica.engine.commit_index,

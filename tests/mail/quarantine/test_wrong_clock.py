@@ -1,0 +1,176 @@
+"""One host's clock deletes no held mail, and there is a way to the right date from either side."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+import raftcluster
+from raftcluster import Node, Rejected, Service
+from raftcluster.cli.main import main
+from tests.mail.quarantine.test_backup import HOLDING, address, hold, message
+from tests.support.clusters import joined
+from tests.support.commands import run
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+SetDay = Callable[[float], None]
+
+
+@pytest.fixture
+def set_day(monkeypatch: pytest.MonkeyPatch) -> SetDay:
+    """Return a function that puts the wall clock of this process so many days from now."""
+    true_ns = time.time_ns
+
+    def set_day(days: float) -> None:
+        monkeypatch.setattr(time, "time_ns", lambda: true_ns() + int(days * 86_400e9))
+        monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
+
+    return set_day
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Path:
+    """Return the directory of a stopped cluster of one that holds the message "old". Its backup lies beside it."""
+    raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address())
+    with Node.open(tmp_path / "mx1", **HOLDING) as node:
+        node.greylist.configure({"delay": 1, "auto_allow": 0})
+        hold(node, message("old"))
+        node.backup(tmp_path / "backup", with_mail=True)
+    return tmp_path / "mx1"
+
+
+def today() -> str:
+    return time.strftime("%Y-%m-%d", time.gmtime(time.time()))
+
+
+def held(node: Node) -> set[str]:
+    node.config.set("changed", time.time())  # Only a log entry removes what has expired.
+    return {each.reason for each in node.quarantine.list().messages}
+
+
+def days_behind(node: Node) -> int:
+    return round((time.time() - node.status()["cluster_time_ms"] / 1000) / 86_400)
+
+
+def alarm(node: Node) -> str:
+    return " ".join(each["text"] for each in node.status()["cluster_alarms"] if each["code"] == "clock")
+
+
+def check(node: Node) -> str:
+    return node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").action
+
+
+def add_voter(host: Path) -> None:
+    partner = host.with_name("mx2")
+    with Node.open(host, **HOLDING) as node:
+        own = node.members.get(node.id)
+        joined(
+            partner, address=(own.host, own.port), token=str(node.members.invite("mx2")), node="mx2", listen=address()
+        )
+        with Node.open(partner):
+            eventually(lambda: node.members.get("mx2").role == "voter")
+            node.close()
+
+
+def restore(file: Path, *options: str) -> str:
+    """Restore into the directory "new" beside the file, and return what the command has printed."""
+    words = ["restore", str(file), "--node", "mx1", "--listen", f"127.0.0.1:{address()[1]}", "--no-firewall", *options]
+    done = CliRunner().invoke(main, ["-C", str(file.with_name("new")), *words])
+    assert done.exit_code == 0, done.output
+    return done.output
+
+
+@pytest.mark.parametrize("way", ["start", "recover", "restore"])
+def test_a_clock_that_is_far_ahead_deletes_nothing(host: Path, set_day: SetDay, way: str) -> None:
+    if way == "recover":
+        add_voter(host)
+    set_day(40)
+    if way == "recover":
+        done = CliRunner().invoke(main, ["-C", str(host), "recover", "--confirm", "mail"])
+        assert done.exit_code == 0, done.output
+    elif way == "restore":
+        assert "1 of the held messages have expired" in restore(host.with_name("backup"))
+        host = host.with_name("new")
+    with Node.open(host, **HOLDING) as node:
+        assert held(node) == {"old"}
+        set_day(0)
+        assert held(node) == {"old"}
+        assert days_behind(node) == 0
+
+
+def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Path, set_day: SetDay) -> None:
+    another_day = today()
+    set_day(40)
+    with Service(host, policy=None, ready_seconds=60, **HOLDING) as service:
+        node = service.node
+        hold(node, message("new"))
+        assert check(node) == "defer"
+        eventually(lambda: check(node) == "pass")
+        eventually(lambda: "40 days behind the clock of mx1" in alarm(node))
+        assert "members confirm-clock" in node.status()["next_step"]["cause"]
+        for wrong in (another_day, "YYYY-MM-DD"):
+            with pytest.raises(Rejected, match=wrong):
+                node.members.confirm_clock(wrong)
+        assert held(node) == {"old", "new"}
+        assert run(host, "members", "confirm-clock", today()).returncode == 0
+    with Node.open(host, **HOLDING) as node:
+        assert held(node) == {"new"}
+        assert days_behind(node) == 0
+
+
+def test_mail_that_is_later_than_an_old_backup_is_set_aside(host: Path, set_day: SetDay) -> None:
+    set_day(2)
+    with Node.open(host, **HOLDING) as node:
+        assert held(node) == {"old"}
+        later = hold(node, message("later"))
+    set_day(10)
+    restore(host.with_name("backup"))
+    new = host.with_name("new")
+    shutil.copy(host / "quarantine" / later, new / "quarantine")
+    with Node.open(new, **HOLDING):
+        eventually((new / "quarantine-former" / f"{later}.eml").exists)
+
+
+def test_the_jump_waits_for_the_end_of_a_lease(host: Path, set_day: SetDay) -> None:
+    set_day(40)
+    with Node.open(host, **HOLDING) as node:
+        with node.lease("job"):
+            set_day(2)
+            since = node.status()["cluster_time_ms"]
+            eventually(lambda: held(node) and node.status()["cluster_time_ms"] > since + 500)
+            assert days_behind(node) == 2
+        eventually(lambda: days_behind(node) == 0)
+
+
+def test_days_without_a_change_do_not_count_as_an_absence(host: Path, set_day: SetDay) -> None:
+    for day in (2, 4):
+        set_day(day)
+        with Node.open(host, **HOLDING) as node:
+            eventually(lambda: time.time() - node._runtime.replica.applier.stamp / 1000 < 3_600)
+
+
+def test_a_restore_brings_back_a_time_that_is_far_ahead(host: Path, set_day: SetDay) -> None:
+    file = host.with_name("ahead")
+    with Node.open(host, **HOLDING) as node:
+        set_day(20)
+        node.members.confirm_clock(today())
+        set_day(0)
+        hold(node, message("ahead"))
+        assert check(node) == "defer"
+        eventually(lambda: "20 days ahead" in alarm(node))
+        with node.lease("job"):
+            node.backup(file, with_mail=True)
+    restore(file, "--today", today())
+    with Node.open(host.with_name("new"), **HOLDING) as node, node.lease("job"):
+        hold(node, message("new"))
+        assert days_behind(node) == 0
+        assert held(node) == {"old", "ahead", "new"}
+        eventually(lambda: check(node) == "pass")
+        node.verify().check()
