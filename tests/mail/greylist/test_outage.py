@@ -104,15 +104,40 @@ def test_the_first_check_leaves_time_for_a_slow_disk(site: Site) -> None:
     assert site.waits[0] <= 30 - decider.LOCAL_DECISION_SECONDS
 
 
-def test_an_outage_follows_the_leader_and_the_links() -> None:
-    election, linked = SimpleNamespace(leader_heard_at=10.0), {"b", "learner"}
-    replica: Any = SimpleNamespace(
+def follower(election: Any, linked: set[str]) -> Any:
+    """Return what the watch reads of a replica that has applied all five entries."""
+    return SimpleNamespace(
         me="a",
-        engine=SimpleNamespace(is_leader=False, commit_index=5),
+        engine=SimpleNamespace(is_leader=False, commit_index=5, applied=5),
         health="ok",
-        guard=SimpleNamespace(election=election, linked=linked),
+        is_fetching=False,
+        guard=SimpleNamespace(election=election, linked=linked, leader_commit_index=5),
         journal=SimpleNamespace(voters=lambda: frozenset("abc"), last=(b"", 5, 1)),
     )
+
+
+def test_a_follower_is_in_an_outage_while_it_is_far_behind_and_not_while_it_trails() -> None:
+    replica = follower(SimpleNamespace(), {"b", "c"})
+    watch = OutageWatch(0.0)
+
+    def at(now: float, applied: int, committed: int) -> Outage | None:
+        replica.engine.applied = applied
+        replica.guard.leader_commit_index = committed
+        replica.guard.election.leader_heard_at = now
+        watch.update(replica, now)
+        return watch.current
+
+    for second in range(1, 10):
+        assert at(second, 10 * second, 10 * second + 5) is None
+    assert at(10, 90, 30_000) == (9, False)
+    assert at(15, 20_000, 30_100) == (9, False)
+    assert at(20, 30_100, 30_200) == (15, False)
+    assert at(20.1, 30_200, 30_205) is None
+
+
+def test_an_outage_follows_the_leader_and_the_links() -> None:
+    election, linked = SimpleNamespace(leader_heard_at=10.0), {"b", "learner"}
+    replica = follower(election, linked)
     watch = OutageWatch(0.0)
 
     def at(now: float) -> Outage | None:
