@@ -66,6 +66,7 @@ class Situation:
     """Maps each member to its host and port."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Maps each member that is `OUTSIDE` to the reason, if that is known."""
+    has_mail: bool = True
     has_app: bool = False
     """This is True if commands that work on a data directory need the option --app."""
 
@@ -216,7 +217,8 @@ def _replace(situation: Situation, name: str) -> NextStep:
     member = situation.having(MemberStanding.UP)[0]
     match situation.standings[name]:
         case MemberStanding.GONE:
-            cause += "; held mail of which it had the only copy is lost"
+            if situation.has_mail:
+                cause += "; held mail of which it had the only copy is lost"
             return new_step(cause, member, f"raftcluster members remove {name}")
         case MemberStanding.EMPTY:
             return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
@@ -240,7 +242,8 @@ def _recover(situation: Situation) -> NextStep:
     host = survivors[0]
     cause += f". Too few voters are left, so {host} must begin a new cluster"
     if set(situation.voters) != {host}:
-        cause += f"; changes and held mail that have not reached {host} will be lost"
+        data = "changes and held mail" if situation.has_mail else "changes"
+        cause += f"; {data} that have not reached {host} will be lost"
     # `recover` would count a node that still runs, although it can never take part again.
     stops = [f"ssh {name} {STOP}" for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
     return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))
@@ -255,7 +258,9 @@ def _ask_a_member(situation: Situation) -> NextStep:
         return new_step(f"{cause}: invite it on a member, and run raftcluster rejoin --invited ADDRESS here", me)
     if situation.standings[me] is MemberStanding.MOVED:
         return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
-    cause += "; if it is to be a member again, it rejoins with the held mail that it has"
+    cause += "; if it is to be a member again, it rejoins"
+    if situation.has_mail:
+        cause += " with the held mail that it has"
     rejoin = new_step(cause, me, _rejoin_with_token(situation, members[0]))
     silent = _silent_non_observers(situation)
     if silent and situation.having(MemberStanding.UP) and not situation.can_change_members(MemberStanding.UP):
