@@ -11,6 +11,7 @@ from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal.host import PRODUCT
 from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.node_record import has_mail
 from raftcluster.membership.records import product_name
 from raftcluster.membership.recovery_statement import standing_of
 from raftcluster.status import NextStep
@@ -48,6 +49,7 @@ def stored_step(
         endorsers=voters,
         observers=observers,
         addresses={name: sockets.text(address) for name, address in addresses.items()},
+        has_mail=has_mail(node),
         has_app=has_app or product_name(node["product"]) != product_name(PRODUCT),
     )
     step = next_step(situation)

@@ -70,7 +70,7 @@ def test_no_mail_code_is_loaded(tmp_path: Path) -> None:
     assert done.stdout.splitlines() == [
         "node: mail=False, loaded=[]",
         "service: mail=False, loaded=[]",
-        "alarm: no quorum: mx1 is down, mx2 is down; the cluster accepts no changes",
+        "alarm: no quorum: mx1 is down or unreachable, mx2 is down or unreachable; the cluster accepts no changes",
         "cluster: mail=False, loaded=[]",
     ]
 
