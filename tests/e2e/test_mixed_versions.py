@@ -204,6 +204,7 @@ def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.timeout(900)  # It starts eight processes in turn, which takes minutes on a busy machine.
 def test_a_released_cluster_is_upgraded_node_by_node(
     release: str, nodes: list[Process], postfix: SmtpServer, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
