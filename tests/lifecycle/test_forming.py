@@ -303,7 +303,8 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
 
     hosts.stop(2)
     hosts.start(2, **new, name="post")
-    hosts.logged("mx2 is a member of cluster mail, but its settings name post")
+    eventually(lambda: hasattr(hosts.services[2], "node"), what="the node is open")
+    eventually(lambda: "mx2 is a member of cluster mail, but its settings name post" in alarm(2), what="the alarm")
 
 
 def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
