@@ -43,7 +43,8 @@ def assert_excluded(cluster, number):
     with pytest.raises(Excluded, match="raftcluster rejoin"):
         cluster.start(number)
     others = cluster.nodes.values()
-    eventually(lambda: all(f"rejoin on mx{number}" in alarm(node, "diverged") for node in others), SECONDS, "alarms")
+    advice = f"on mx{number}: systemctl stop raftcluster && raftcluster rejoin"
+    eventually(lambda: all(advice in alarm(node, "diverged") for node in others), SECONDS, "alarms")
     for node in others:
         node.config.set("still/working", node.name, deadline=SECONDS)
 
