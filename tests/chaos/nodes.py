@@ -36,6 +36,7 @@ def clock_variables(clock: Path) -> dict[str, str]:
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # That fix would make threads spin while they wait for the interpreter.
         "FAKETIME_DISABLE_SHM": "1",
         "NO_FAKE_STAT": "1",
         "PYTHONPATH": str(ROOT),
