@@ -40,7 +40,7 @@ def run(data: bytes) -> None:
     store.checkpoint(Unit(3, before, Anchor(3, 1, b"\x01", 1, ("a",), 0).encode()), lambda done: None)
     spool, done = Path(_FOLDER.name) / "spool", list[bool]()
     sent = _Sent(source)
-    fetch(sent, spool, store, done.append, clock=sent.clock)
+    fetch(sent, spool, store, done.append)
     assert len(done) == 1 and not spool.exists() and store.health == "ok"
     if done == [True]:
         assert {name: rows for name, rows in disk.tables.items() if rows} == sent.tables()
@@ -58,12 +58,11 @@ class _Sent:
         self._source = source
         self._body = b""
         self._values = self._made()
-        self._now = 0.0
 
-    def clock(self) -> float:
-        """Later with each piece; now and then much later."""
-        self._now += 0.1 if self._source.byte() < 250 else 1e6
-        return self._now
+    def _may_stall(self) -> None:
+        """Now and then the stream stands still, and its time-out ends it."""
+        if self._source.byte() >= 250:
+            raise Unavailable("too slow")
 
     def send(self, value: Any) -> None:
         raise AssertionError("nothing is said to who sends a snapshot")
@@ -93,6 +92,7 @@ class _Sent:
 
     def _made(self) -> Iterator[Any]:
         source = self._source
+        self._may_stall()
         index = source.spoilt_number(source.below(12))
         anchor = pack([index, source.below(3), b"\x01", source.below(3), ["a", source.spoilt("b")], source.below(5)])
         yield source.spoilt({"index": source.spoilt(index), "anchor": source.spoilt(anchor)})
@@ -103,6 +103,7 @@ class _Sent:
         step = 1 + source.below(300)
         for start in range(0, len(body), step):
             yield body[start : start + step]
+            self._may_stall()
             if source.flag(32):
                 yield source.value()
         total = hashlib.sha256(anchor + body).digest()
