@@ -60,9 +60,10 @@ class Site:
             self.start(host)
 
     def stay_away(self, host: Host, seconds: float, rate: float) -> None:
-        """Stop a host, and start it again after that time."""
+        """Stop a host, and start it again after that time, with none of its data in the kernel's cache."""
         with self._measured(f"{host.name} is away for {seconds:g} s", rate):
             host.stop()
+            host.empty_cache()
             time.sleep(seconds)
             self.start(host)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 import time
@@ -72,6 +73,12 @@ class Host:
         if self.child is not None:
             self.child.stop(STOP_SECONDS)
             self.child = None
+
+    def empty_cache(self) -> None:
+        """Make the kernel forget the files of the stopped node, as after a reboot."""
+        for path in filter(Path.is_file, self.path.rglob("*")):
+            with path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def count_copies(self) -> int:
         """Return the number of whole copies of the tables that it has sent."""

@@ -11,8 +11,10 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.environment import DATA
 from raftcluster.storage.local import LocalStore
 from raftcluster.storage.log import LogStore
+from raftcluster.storage.preloader import Preloader
 from raftcluster.storage.tables import LmdbTableStore
 
 
@@ -38,5 +40,6 @@ class NodeStorage:
         self.log = undo.enter_context(closing(LogStore(directory.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
         self.log.check_end(self.tables.log())
+        undo.enter_context(closing(Preloader(directory.tables / DATA))).start()
 
         self.local = undo.enter_context(closing(LocalStore(directory.local)))

@@ -1,0 +1,56 @@
+"""A node that starts reads its tables once, as far as the host's memory allows."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from raftcluster.storage import preloader
+from raftcluster.storage.preloader import Preloader
+from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
+
+
+@pytest.fixture
+def bytes_read(monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
+    """Counts the bytes that are read in order from each file, by its inode."""
+    counts: Counter[int] = Counter()
+    sendfile = os.sendfile
+
+    def counting(target: int, source: int, position: int, wanted: int) -> int:
+        inode = os.fstat(source).st_ino
+        count = sendfile(target, source, position, wanted)
+        if position == counts[inode]:
+            counts[inode] += count
+        return count
+
+    monkeypatch.setattr(os, "sendfile", counting)
+    monkeypatch.setattr(preloader, "PIECE_BYTES", 20_000)
+    return counts
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_a_node_reads_its_tables_when_it_starts(tmp_path: Path, bytes_read: Counter[int]) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.nodes[0].config.set("large", "x" * 50_000)
+        cluster.stop(0)
+        tables = (cluster.path(0) / "tables" / "data.mdb").stat()
+        bytes_read.clear()
+        cluster.start(0)
+        eventually(lambda: bytes_read[tables.st_ino] >= tables.st_size)
+
+
+def test_half_of_the_memory_is_left_to_others(
+    tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "data.mdb"
+    file.write_bytes(bytes(100_000))
+    with monkeypatch.context() as small_host:
+        small_host.setattr(os, "sysconf", {"SC_PHYS_PAGES": 90, "SC_PAGE_SIZE": 1_000}.get)
+        reader = Preloader(file)
+    reader.start()
+    reader.join()
+    assert bytes_read[file.stat().st_ino] == 45_000
