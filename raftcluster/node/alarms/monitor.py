@@ -29,6 +29,7 @@ from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.alarms.ledger import AlarmChange
+from raftcluster.node.alarms.observers import split_observers
 from raftcluster.node.alarms.sampler import NodeSampler
 from raftcluster.node.alarms.tracker import AlarmTracker
 from raftcluster.notifications.api import Notifications
@@ -145,7 +146,7 @@ class AlarmMonitor(Background):
 
     def next_step(self, status: NodeStatus) -> NextStep | None:
         """Return what the operator of a node with this status should do next, or None if its health is OK."""
-        alarms = NodeHealth.from_status(status).alarms
+        alarms = split_observers(NodeHealth.from_status(status).alarms, self._tracker.alarms.values())
         if not alarms:
             return None
         sample = self._sampler.sample()

@@ -41,6 +41,14 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
     return joined
 
 
+def split_observers(shown: Iterable[ClusterAlarm], alarms: Iterable[ClusterAlarm]) -> list[ClusterAlarm]:
+    """Return the `shown` alarms, with those of `alarms` that name a host in place of each joined warning."""
+    by_warning: dict[str, list[ClusterAlarm]] = {}
+    for alarm in alarms:
+        by_warning.setdefault(f"observers-{alarm.code}", []).append(alarm)
+    return [each for alarm in shown for each in by_warning.get(alarm.code, [alarm])]
+
+
 def _down(names: Collection[str]) -> ClusterAlarm:
     who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
     text = f"{who} down or unreachable: {_some_names(names)}; the quorum does not depend on observers"

@@ -63,8 +63,8 @@ class _Report(NamedTuple):
 class AlarmTracker:
     """Joins a node's own findings with the reports of its peers.
 
-    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `shown`, `own`,
-    `reached` and `full`.
+    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `alarms`, `shown`,
+    `own`, `reached` and `full`.
     """
 
     def __init__(self, me: str, name: str, now: float, has_command: bool, stored: Iterable[AlarmChange] = ()) -> None:
