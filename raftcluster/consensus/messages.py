@@ -18,7 +18,7 @@ from raftcluster.internal import limits
 Message = dict[str, Any]
 """A message has the key `type`, and the fields that `check` knows for that type."""
 
-ADDED = ("evidence", "compare", "digests", "alarms", "planned_stop", "prospect", "position")
+ADDED = ("evidence", "compare", "digests", "alarms", "planned_stop", "prospect", "position", "log_end")
 """The earliest build of 0.1 does not know these types.
 
 A node's hello announces them in its field `messages`, and each is sent only to peers that have announced it.
@@ -193,6 +193,7 @@ _REQUIRED: dict[str, dict[str, _Check]] = {
     "planned_stop": {"step": lambda value: value in ("stopping", "confirmed", "back")},
     "prospect": {"fit": _is_flag, "distances": _list_of(_row_of(_is_name, _or_none(_is_time)))},
     "position": {"index": _is_number},
+    "log_end": {"commit_index": _is_number, "last_index": _is_number},
 }
 """Maps each type of message to its fields and their checks. A field whose check accepts None may be left out."""
 _OPTIONAL: dict[str, dict[str, _Check]] = {

@@ -62,6 +62,8 @@ class Situation:
     """This has the one of two voters that has given up its vote for a stop, if there is one."""
     asleep: Collection[str] = ()
     """These members have missed a generation of certificates."""
+    behind: Collection[str] = ()
+    """These members are known to lack entries that another running member has committed."""
     addresses: Mapping[str, str] = field(default_factory=dict)
     """Maps each member to its host and port."""
     refusals: Mapping[str, str] = field(default_factory=dict)
@@ -73,7 +75,11 @@ class Situation:
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of these standings. Those that are likelier to have all data come first."""
         names = [name for name, standing in self.standings.items() if standing in standings]
-        return sorted(names, key=lambda name: (name not in self.voters, name in self.asleep, name in self.away, name))
+        return sorted(names, key=lambda name: (self._doubts(name), name))
+
+    def _doubts(self, name: str) -> tuple[bool, ...]:
+        """Return the signs that a member lacks data, the surest first."""
+        return name in self.behind, name not in self.voters, name in self.asleep, name in self.away
 
     def supposing(self, name: str, standing: MemberStanding) -> Situation:
         """Return the same situation with another standing of one member."""

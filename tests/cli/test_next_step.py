@@ -44,8 +44,8 @@ class Hosts:
         for number in range(2, size + 1):
             self.add(f"mx{number}")
 
-    def add(self, name: str) -> None:
-        token = str(self["mx1"].members.invite(name))
+    def add(self, name: str, *, observer: bool = False) -> None:
+        token = str(self["mx1"].members.invite(name, observer=observer))
         joined(self.folder / name, address=self.addresses["mx1"], token=token, node=name, listen=self.addresses[name])
         self.start(name)
         self.wait_for_ok()
@@ -108,14 +108,13 @@ class Hosts:
             text = done.stdout
 
     def wait_for_ok(self) -> None:
-        """Wait until no host has a next step, and all hosts that run are voters."""
+        """Wait until no host has a next step, and all hosts that run are voters or observers."""
 
         def is_ok(name: str) -> bool:
             view = self.view(name)
             endorsers = view.head.content().voters if view.head and not view.pending else ()
-            return self.step(name) is None and len(self[name].status()["voters"]) == len(endorsers) == len(
-                self.services
-            )
+            voting = [each for each in self.services if (found := view.named(each)) is None or found.role != "observer"]
+            return self.step(name) is None and len(self[name].status()["voters"]) == len(endorsers) == len(voting)
 
         eventually(lambda: all(map(is_ok, self.services)))
 
@@ -201,6 +200,27 @@ def test_what_needs_a_host_that_is_away_is_refused_at_once_and_the_host_can_foll
     hosts.start("mx1")
     hosts.take(hosts.step_with("mx1", "mx2 was recovered"))
     hosts.wait_for_ok()
+
+
+def test_the_recovery_is_advised_on_an_observer_that_has_more_than_the_surviving_voter(hosts: Hosts) -> None:
+    hosts.form(2)
+    hosts.add("mx3", observer=True)
+    hosts.stop("mx1")
+    hosts["mx3"].config.set("kept", 1)
+    hosts.stop("mx2")
+    hosts.start("mx1")
+    for name in ("mx1", "mx3"):
+        eventually(lambda name=name: hosts.step_with(name, "mx2 is down")["if_gone"]["host"] == "mx3")
+    hosts.take(hosts.step("mx1")["if_gone"])
+    assert hosts["mx3"].config.get("kept") == 1
+
+
+def test_the_step_for_an_alarm_of_an_observer_is_taken_on_that_observer(hosts: Hosts) -> None:
+    hosts.form(1)
+    hosts.add("mx2", observer=True)
+    hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
+    step = hosts.step_with("mx1", "Postfix does not ask")
+    assert (step["host"], step["command"]) == ("mx2", "raftcluster postfix check")
 
 
 def test_a_removed_host_is_told_to_come_back_with_its_directory(hosts: Hosts) -> None:

@@ -15,6 +15,7 @@ from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
+from raftcluster.node.alarms.log_ends import LogEnds
 from raftcluster.node.alarms.state_age import StateAge
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.membership import NodeMembership
@@ -58,6 +59,7 @@ class NodeSampler:
         self._view: ClusterView | None = None
         """This is the cluster as it was read last. It is read again when its revision changes."""
         self._state_age = StateAge()
+        self._log_ends = LogEnds(rollback_detector)
         self._generation = 0
         self._expires = 0.0
         """This is the Unix time at which the first of the certificates of `_generation` expires."""
@@ -148,6 +150,7 @@ class NodeSampler:
             refusals=self._refusals(standings),
             standings=standings,
             asleep=[member for member, each in view.live().items() if each.asleep_since],
+            behind=self._log_ends.exchange(replica),
             own_address=sockets.text(self._membership.own_address),
         )
         return sample, view

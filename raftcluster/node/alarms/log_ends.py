@@ -1,0 +1,50 @@
+"""Finds out which members lack committed entries while there is no leader that would know it.
+
+`recover` refuses on such a member, so the advice must not choose it. Members without a leader therefore tell each other
+where their logs end.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Final, NamedTuple
+
+from raftcluster.consensus.messages import Message
+from raftcluster.consensus.replica import Replica
+from raftcluster.consensus.rollback_detector import RollbackDetector
+
+MESSAGE: Final = "log_end"
+REPEAT_SECONDS: Final = 1.0
+
+
+class _LogEnd(NamedTuple):
+    commit_index: int
+    last_index: int
+
+
+class LogEnds:
+    """Exchanges the ends of the logs with the linked members. Runs on the tick thread."""
+
+    def __init__(self, rollback_detector: RollbackDetector) -> None:
+        self._can_send = rollback_detector.can_send
+        self._of_peers: dict[str, _LogEnd] = {}
+        self._sent_at = -math.inf
+        rollback_detector.handlers[MESSAGE] = self._on_message
+
+    def exchange(self, replica: Replica) -> list[str]:
+        """Send this node's end if that is due. Return the members that lack what a linked one has committed."""
+        linked = set() if replica.has_leader else replica.guard.linked
+        self._of_peers = {peer: end for peer, end in self._of_peers.items() if peer in linked}
+        own = _LogEnd(replica.engine.commit_index, replica.journal.last_index)
+        if linked and time.monotonic() - self._sent_at >= REPEAT_SECONDS:
+            self._sent_at = time.monotonic()
+            for peer in sorted(linked):
+                if self._can_send(peer, MESSAGE):
+                    replica.ports.send(peer, {"type": MESSAGE, **own._asdict()})
+        ends = {**self._of_peers, replica.me: own}
+        committed = max(end.commit_index for end in ends.values())
+        return [member for member, end in ends.items() if end.last_index < committed]
+
+    def _on_message(self, peer: str, message: Message) -> None:
+        self._of_peers[peer] = _LogEnd(message["commit_index"], message["last_index"])
