@@ -36,10 +36,12 @@ class NodeStorage:
         recorder = Recorder(EventLog(directory.events), facts, outlet, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
 
+        # This begins early, because opening the tables reads all of their runs.
+        undo.enter_context(closing(Preloader(directory.tables / DATA))).start()
+
         # The log keeps every entry until the tables have it, so the two must fit together.
         self.log = undo.enter_context(closing(LogStore(directory.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
         self.log.check_end(self.tables.log())
-        undo.enter_context(closing(Preloader(directory.tables / DATA))).start()
 
         self.local = undo.enter_context(closing(LocalStore(directory.local)))
