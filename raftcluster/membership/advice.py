@@ -23,6 +23,7 @@ from raftcluster.status import NextStep
 
 START: Final = "systemctl start raftcluster"
 STOP: Final = "systemctl stop raftcluster"
+_RESTORE: Final = "move the data directory away, and restore a backup with raftcluster restore"
 
 
 class MemberStanding(Enum):
@@ -194,8 +195,7 @@ def _choose(situation: Situation, name: str) -> NextStep:
         others = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
         commands = [f"ssh {each} {STOP}" for each in others]
         commands.append(while_stopped(_with_app(situation, "raftcluster recover")))
-    commands.append(f"{_invite(situation, name, is_member=can_replace)} | ssh {name} {_rejoin(situation, keeper)}")
-    commands.append(f"ssh {name} {START}")
+    commands.append(_admit(situation, name, keeper, is_member=can_replace))
     cause = (
         f"{situation.describe(name)}. Choose the data to keep; what only the other side has will be lost. "
         f"To keep that of {name}, follow raftcluster status there, or if that does not list {me}, "
@@ -243,8 +243,7 @@ def _recover(situation: Situation) -> NextStep:
     if not survivors and len({*situation.voters, *situation.away}) > 1:  # `recover` refuses on the only voter.
         survivors = situation.having(MemberStanding.DAMAGED, MemberStanding.UNACCEPTED)
     if not survivors:
-        remedy = "move the data directory away, and restore a backup with raftcluster restore"
-        return new_step(f"{cause}, and no other member has the data: {remedy}", situation.me)
+        return new_step(f"{cause}, and no other member has the data: {_RESTORE}", situation.me)
     host = survivors[0]
     cause += f". Too few voters are left, so {host} must begin a new cluster"
     if set(situation.voters) != {host}:
@@ -261,12 +260,16 @@ def _ask_a_member(situation: Situation) -> NextStep:
     cause = situation.describe(me)
     members = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE) or situation.having(MemberStanding.SILENT)
     if not members:
-        return new_step(f"{cause}: invite it on a member, and run raftcluster rejoin --invited ADDRESS here", me)
+        remedy = "invite it on a member, and run raftcluster rejoin --invited ADDRESS here"
+        return new_step(f"{cause}: {remedy}; if no member is left, {_RESTORE}", me)
     if situation.standings[me] is MemberStanding.MOVED:
         return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
     cause += "; if it is to be a member again, it rejoins"
     if situation.has_mail:
         cause += " with the held mail that it has"
+    if situation.standings[members[0]] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
+        command = f"ssh {me} {STOP} && {_admit(situation, me, members[0], is_member=False)}"
+        return new_step(cause, members[0], command, _ask_a_member(situation.supposing(members[0], MemberStanding.GONE)))
     rejoin = new_step(cause, me, _rejoin_with_token(situation, members[0]))
     silent = _silent_non_observers(situation)
     if silent and situation.having(MemberStanding.UP) and not situation.can_change_members(MemberStanding.UP):
@@ -279,6 +282,12 @@ def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = F
     """Return the shell line by which this host gets a token from `member`, and rejoins with it."""
     invite = _invite(situation, situation.me, is_member=is_member)
     return while_stopped(f"ssh {member} {invite} | {_rejoin(situation, member)}")
+
+
+def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> str:
+    """Return the shell line on `member` that lets the stopped host `name` rejoin, and starts it."""
+    invite = _invite(situation, name, is_member=is_member)
+    return f"{invite} | ssh {name} {_rejoin(situation, member)} && ssh {name} {START}"
 
 
 def _invite(situation: Situation, name: str, *, is_member: bool) -> str:

@@ -99,6 +99,16 @@ def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> No
     assert "rejoin --invited" in next_step(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
+def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_gone() -> None:
+    standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
+    step = next_step(Situation("mx3", standings, standings, standings))
+    for member in ("mx1", "mx2"):
+        assert step["host"] == member
+        assert "raftcluster invite mx3 | ssh mx3 raftcluster rejoin --invited" in step["command"]
+        step = step["if_gone"]
+    assert "restore a backup" in step["cause"]
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 

@@ -20,6 +20,8 @@ PATIENCE_SECONDS = 150.0
 """The operator waits this long for OK or for something to do. An empty host replaces itself only after a minute."""
 STEADY_LOOKS = 3
 """Advice, and OK, count when they were the same at this many looks: a person needs some seconds to read and type."""
+REPEATED_LOOKS = 7
+"""The step that was just taken counts again only after this many looks, because an alarm outlasts its cause a little."""
 START = "systemctl start raftcluster"
 RESTORE = "the manual's steps to restore a backup"
 WRITE_ROSTER = "the manual's steps to change the roster"
@@ -42,7 +44,8 @@ class Operator:
         for host in self._site.in_service:
             self._site.repair(host)
         steps = 0
-        while advised := self._wait_for_advice():
+        action = None
+        while advised := self._wait_for_advice(taken=action):
             action, cause = advised
             steps += 1
             self._site.note(f"# step {steps}: {cause}")
@@ -52,14 +55,15 @@ class Operator:
         self._site.note("# all hosts say OK")
         self._traffic.check_survival()
 
-    def _wait_for_advice(self) -> tuple[Action, str] | None:
+    def _wait_for_advice(self, taken: Action | None) -> tuple[Action, str] | None:
         """Return what to do next and its cause, or None if all is OK."""
         seen: list[Action | bool] = []
         for _ in looks(PATIENCE_SECONDS):
             troubled = [host for host in self._site.in_service if not self._is_done(host)]
             advised = self._ask(troubled)
             seen.append(advised[0] if advised else not troubled)
-            if seen[-1] and seen[-STEADY_LOOKS:] == seen[-1:] * STEADY_LOOKS:
+            needed = REPEATED_LOOKS if seen[-1] == taken else STEADY_LOOKS
+            if seen[-1] and seen[-needed:] == seen[-1:] * needed:
                 return advised
         raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {self._said}")
 
@@ -78,7 +82,9 @@ class Operator:
             while step and self._is_gone(step["host"]) and step["if_gone"]:
                 step = step["if_gone"]
             self._said[host.name] = f"{step['cause']} ({step['host']}# {step['command']})" if step else "no step"
-            if step and not self._is_gone(step["host"]) and (action := self._to_action(step, host)):
+            action = self._to_action(step, host) if step and not self._is_gone(step["host"]) else None
+            # A node takes some seconds to notice that a host is gone, so a command that needs one may still change.
+            if action and not any(map(self._is_gone, re.findall(r"ssh (\w+)", action.command))):
                 return action, f"{host.name} says: {step['cause']}"
         return None
 
