@@ -13,8 +13,8 @@ transaction, and starts again if the two do not match. Databases are emptied, ne
 one's number to the next while readers still use it.
 
 **Filters.** A call of LMDB releases the interpreter lock and may wait 5 ms for it. So a table that gets many changes in
-one unit gets a Bloom filter of all its keys, which answers for most absent ones. The writer adds a unit's keys before
-it commits.
+bursts gets a Bloom filter of all its keys, which answers for most absent ones. The writer adds a unit's keys before it
+commits.
 
 **Installing a snapshot.** LMDB holds the pages of a transaction in memory, and cannot reuse those that it replaces. So
 a snapshot is written to a new file in small transactions, and that file then takes the place of the old one. The tick
@@ -30,6 +30,7 @@ import logging
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
@@ -67,6 +68,8 @@ CLOSE_SECONDS: Final = 5.0  # for sweeping runs; the next process continues
 SWEEP_DEBT: Final = 8  # slices that a sweep may be late before units wait for it
 FILTER_KEYS: Final = 32_000_000  # Larger tables have no filter, which would take 32 MB.
 FILTER_BITS: Final = 8
+FILTER_SHARE: Final = 64
+"""A table gets a filter once bursts have changed one of this many rows. Reading all keys does not pay for fewer."""
 RECENT_ROWS: Final = 64  # that a view keeps in memory, ...
 RECENT_KEY_BYTES: Final = 16  # ... if their keys are shorter, as those of settings and cursors, ...
 RECENT_VALUE_BYTES: Final = 1024  # ... and their values no longer
@@ -238,6 +241,8 @@ class LmdbTableStore:
         self._bounds = bounds
         self._builders: dict[str, FilterBuilder] = {}
         """These fill the filters that are not complete yet, by table."""
+        self._unfiltered_keys: Counter[str] = Counter()
+        """Bursts have changed this many keys of each table while it had no filter."""
         self._last_burst = 0.0
         """Monotonic time."""
         self._behind: float = 0
@@ -487,6 +492,7 @@ class LmdbTableStore:
                     if table in self._builders:
                         self._builders[table].filter.add(changes)
                     if table not in filters and self._bounds.is_many(changes, unit_keys):
+                        self._unfiltered_keys[table] += len(changes)
                         table_runs = [handles[run] for each in generations.get(table, ()) for run in each.runs]
                         if made := self._build_filter(transaction, table, handle, table_runs):
                             filters[table] = made
@@ -510,7 +516,7 @@ class LmdbTableStore:
         if table not in self._builders:
             rows = sum(transaction.stat(each)["entries"] for each in [handle, *table_runs])
             room = rows + rows // 2 + 2 * self._bounds.generation_keys(rows)
-            if room > FILTER_KEYS:
+            if room > FILTER_KEYS or rows > FILTER_SHARE * self._unfiltered_keys[table]:
                 return None
             self._builders[table] = FilterBuilder(BloomFilter(room, FILTER_BITS), transaction, table_runs)
         is_complete = self._builders[table].read_slice(transaction, handle)
