@@ -11,7 +11,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import repeat
 from pathlib import Path
 from typing import Any
@@ -42,8 +42,18 @@ class MailLog:
     `Node.logs` merges the logs of all members. Any thread may call the methods.
     """
 
-    def __init__(self, folder: Path, local: LocalConfig, facts: Mapping[str, Any]) -> None:
-        """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json."""
+    def __init__(
+        self,
+        folder: Path,
+        local: LocalConfig,
+        facts: Mapping[str, Any],
+        is_date_certain: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json.
+
+        Old files are kept while `is_date_certain` returns False.
+        """
+        self._is_date_certain = is_date_certain
         self.folder = folder
         self._local = local
         self._supervision = Supervision.current()
@@ -236,7 +246,9 @@ class MailLog:
                 self._writer = None  # only now, as in `close`
             elif self.settings.enabled:
                 try:
-                    self._writer = MailLogWriter(self.folder, self.settings, on_durable=self._on_durable)
+                    self._writer = MailLogWriter(
+                        self.folder, self.settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
+                    )
                     self._trouble = ""
                 except OSError as error:
                     self._trouble = str(error)

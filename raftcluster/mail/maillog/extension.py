@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
+from functools import partial
 from typing import Any, Final
 
+from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
+from raftcluster.internal.host import Host
+from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
@@ -14,6 +19,14 @@ from raftcluster.mail.maillog.remote import CALLS
 
 MAILLOG_STREAMS: Final = 8
 """This many members may read this node's mail log at once, each for one of its clients."""
+
+
+def _is_date_certain(host: Host) -> bool:
+    """Return True unless this host's clock is far ahead of cluster time, or the node cannot tell."""
+    try:
+        return not unconfirmed_ms(host.query("cluster", lambda tables, now: now), 1000 * time.time())
+    except RaftclusterError:
+        return False
 
 
 class MailLogExtension(Extension):
@@ -28,7 +41,9 @@ class MailLogExtension(Extension):
 
     def open(self, context: NodeContext) -> None:
         node = context.node
-        self.maillog = MailLog(context.directory / FOLDER, node.config.local, node.facts)
+        self.maillog = MailLog(
+            context.directory / FOLDER, node.config.local, node.facts, partial(_is_date_certain, context.host)
+        )
         self._parts.callback(self.maillog.close)
         self.cluster_logs = ClusterLogs(node.id, self.maillog, node.members, context.links.open_stream, context.closing)
         self._status = DiskReading(self.maillog.status)

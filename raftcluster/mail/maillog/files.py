@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
@@ -128,9 +128,16 @@ def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLo
 class Appender:
     """The only writer of a folder. Not thread-safe. Raises `OSError` if the disk fails."""
 
-    def __init__(self, folder: Path, settings: MailLogSettings) -> None:
-        """Makes durable what an earlier process left. Creates nothing before the first `append`."""
-        self.folder, self.settings = folder, settings
+    def __init__(
+        self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Make durable what an earlier process has left. Nothing is created before the first `append`.
+
+        No file is deleted for its age unless `is_date_certain` says that the wall clock can be believed.
+        """
+        self.folder = folder
+        self.settings = settings
+        self._is_date_certain = is_date_certain
         if found := files(folder):
             _sync_file(found[-1].path)
         self.last = last_sequence(folder)
@@ -193,6 +200,8 @@ class Appender:
         """Delete the oldest files beyond the limits. One always remains, because its name holds the next number."""
         found = [(each.path, each.path.stat()) for each in files(self.folder)]
         least = time.time() - self.settings.keep_days * DAY_SECONDS
+        if any(each.st_mtime < least for _, each in found) and not self._is_date_certain():
+            least = 0.0
         if found and found[-1][1].st_size and found[-1][1].st_mtime < least and found[-1][0] != (path := self._next()):
             self.close()
             self._open(path)

@@ -60,13 +60,14 @@ class MailLogWriter(Background):
         *,
         on_durable: Callable[[], None] = lambda: None,
         free_bytes: Callable[[Path], int] = free_bytes,
+        is_date_certain: Callable[[], bool] = lambda: True,
     ) -> None:
         """Begin to write to `folder`. Raises `OSError` if its files cannot be read.
 
-        `on_durable` is called after each sync that has made entries durable.
+        `on_durable` is called after each sync that has made entries durable. `is_date_certain` is for the `Appender`.
         """
         super().__init__("maillog", first_pause=RETAIN_SECONDS)
-        self._appender = Appender(folder, settings)
+        self._appender = Appender(folder, settings, is_date_certain)
         self._on_durable, self._free_bytes = on_durable, free_bytes
         self.durable = self._appender.last
         """The number of the newest durable entry."""

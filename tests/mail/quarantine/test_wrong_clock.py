@@ -105,6 +105,19 @@ def test_a_clock_that_is_far_ahead_deletes_nothing(host: Path, set_day: SetDay, 
         assert days_behind(node) == 0
 
 
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_the_mail_log_expires_only_by_a_confirmed_date(host: Path, set_day: SetDay, is_confirmed: bool) -> None:
+    old_files = list(host.glob("maillog/*.*"))
+    set_day(40)
+    with Node.open(host, **HOLDING) as node:
+        if is_confirmed:
+            node.members.confirm_clock(today())
+            eventually(lambda: days_behind(node) == 0)
+        check(node)
+        node.maillog.flush()
+    assert all(each.exists() for each in old_files) != is_confirmed
+
+
 def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Path, set_day: SetDay) -> None:
     another_day = today()
     set_day(40)
