@@ -249,6 +249,18 @@ def test_a_filter_that_is_filled_over_many_units_has_every_key(
     assert completed > 1
 
 
+def test_a_large_table_gets_a_filter_only_when_the_bursts_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "FILTER_SHARE", 4)
+    written = Written(tmp_path, 1)
+    written.store.close()
+    written.store = LmdbTableStore(tmp_path, bounds=SMALL)
+    with closing(written.store):
+        written.burst(100)
+        assert not written.store._view.filters
+        written.burst(300)
+        assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
+
+
 def test_a_full_filter_is_replaced(written: Written) -> None:
     seen = []
     for _ in range(60):
