@@ -275,7 +275,8 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
         alarm = eventually(
             lambda: "no vote of mx2, mx3" in (text := node.status()["alarms"].get("forming", "")) and text
         )
-        assert "raftcluster recover" in alarm
+        assert "if mx2, mx3 will not come, take that off the list" in alarm
+        assert "raftcluster recover" not in alarm  # It would be refused on the only voter.
 
 
 def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(hosts: Hosts) -> None:

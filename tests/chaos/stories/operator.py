@@ -21,7 +21,7 @@ PATIENCE_SECONDS = 150.0
 STEADY_LOOKS = 3
 """Advice, and OK, count when they were the same at this many looks: a person needs some seconds to read and type."""
 REPEATED_LOOKS = 7
-"""The step that was just taken counts again only after this many looks, because an alarm outlasts its cause a little."""
+"""The step that was just taken counts again only after this many looks, because an alarm outlasts its cause."""
 START = "systemctl start raftcluster"
 RESTORE = "the manual's steps to restore a backup"
 WRITE_ROSTER = "the manual's steps to change the roster"
@@ -111,6 +111,9 @@ class Operator:
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
         if "restore a backup" in cause and not any(each.has_data for each in self._site.in_service):
             return Action(host, RESTORE)
+        outside = re.search(r"if ([\w, ]+) will not come", cause)
+        if outside and any(map(self._is_gone, outside[1].split(", "))):
+            return Action(host, WRITE_ROSTER)
         if any(each["code"] == "peers" and each["text"] in cause for each in self._alarms(asked)):
             return Action(host, WRITE_ROSTER)
         return None
