@@ -189,13 +189,15 @@ def _choose(situation: Situation, name: str) -> NextStep:
     me = situation.me
     keeper = next(iter(situation.having(MemberStanding.UP)), me)
     can_replace = situation.can_change_members(MemberStanding.UP)
+    others = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
     if can_replace:
-        commands = [f"ssh {name} {STOP}"]
-    else:  # Members that answer during a forced recovery would be left to go on as a second cluster.
-        others = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
+        commands = [f"ssh {name} {STOP}", _admit(situation, name, keeper, is_member=True)]
+    else:  # All members that run are moved, because one that is left out would be offered the same choice again.
         commands = [f"ssh {each} {STOP}" for each in others]
         commands.append(while_stopped(_with_app(situation, "raftcluster recover")))
-    commands.append(_admit(situation, name, keeper, is_member=can_replace))
+        for each in situation.having(MemberStanding.UP)[1:]:
+            commands += [f"ssh {each} {STOP}", _admit(situation, each, keeper, is_member=False)]
+        commands += [_admit(situation, each, keeper, is_member=False) for each in others]
     cause = (
         f"{situation.describe(name)}. Choose the data to keep; what only the other side has will be lost. "
         f"To keep that of {name}, follow raftcluster status there, or if that does not list {me}, "

@@ -9,9 +9,11 @@ import pytest
 
 from raftcluster import Node, NodeHealth
 from raftcluster.internal import limits
-from raftcluster.membership.advice import START, MemberStanding, Situation, next_step
+from raftcluster.membership.advice import START, STOP, MemberStanding, Situation, next_step
 from raftcluster.membership.removal import Quorum
+from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.conditions import NodeSample, of_node, of_quorum
+from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.testing import Cluster
 from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
 from tests.support.helpers import eventually
@@ -107,6 +109,21 @@ def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_go
         assert "raftcluster invite mx3 | ssh mx3 raftcluster rejoin --invited" in step["command"]
         step = step["if_gone"]
     assert "restore a backup" in step["cause"]
+
+
+def test_the_choice_of_a_minority_moves_every_running_member_in_one_step() -> None:
+    voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
+    cause = next_step(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))["cause"]
+    command = cause.partition("To keep that of mx1")[2]
+    for name in ("mx2", "mx3", "web"):
+        places = [command.index(f"ssh {name} {each}") for each in (STOP, "raftcluster rejoin", START)]
+        assert places == sorted(places)
+
+
+def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
+    alarms = [ClusterAlarm("quarantine-former", name, f"on {name}: old mail") for name in ("mx2", "mx3")]
+    step = first_step(sample_of(3).situation(()), alarms)
+    assert (step["host"], step["cause"]) == ("mx2", "on mx2: old mail; do the same for mx3")
 
 
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:

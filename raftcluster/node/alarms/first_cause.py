@@ -31,7 +31,11 @@ def first_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> NextStep
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=_rank)
     host = alarm.subject if alarm.subject in situation.standings else situation.me
-    return new_step(str(alarm), host, _COMMANDS.get(alarm.code, ""))
+    cause = str(alarm)
+    subjects = {each.subject for each in alarms if each.code == alarm.code}
+    if others := sorted(subjects.intersection(situation.standings) - {host}):
+        cause += f"; do the same for {', '.join(others)}"
+    return new_step(cause, host, _COMMANDS.get(alarm.code, ""))
 
 
 def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:

@@ -23,6 +23,7 @@ STEADY_LOOKS = 3
 REPEATED_LOOKS = 7
 """The step that was just taken counts again only after this many looks, because an alarm outlasts its cause."""
 START = "systemctl start raftcluster"
+EMPTY_FORMER = "find /var/lib/raftcluster/quarantine-former -type f -delete"
 RESTORE = "the manual's steps to restore a backup"
 WRITE_ROSTER = "the manual's steps to change the roster"
 
@@ -106,7 +107,8 @@ class Operator:
         if choice := re.search(r"To keep that of (\w+), run on \1: (.*)", cause):
             return Action(self._site.host(choice[1]), choice[2])
         if "quarantine-former" in cause:
-            return Action(host, "rm -r /var/lib/raftcluster/quarantine-former/*")
+            others = re.findall(r"\w+", cause.partition("do the same for")[2])
+            return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
         if "on no member" in cause and (lost := self._messages_without_file(host)):
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
         if "restore a backup" in cause and not any(each.has_data for each in self._site.in_service):
@@ -141,5 +143,6 @@ class Operator:
         # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
         if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
             raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
-        if "will be lost" in cause and (rejoin := re.search(r"(?:ssh (\w+) )?raftcluster rejoin", command)):
-            self._traffic.owed[self._site.host(rejoin[1] or host.name)].clear()
+        if "will be lost" in cause:
+            for name in re.findall(r"(?:ssh (\w+) )?raftcluster rejoin", command):
+                self._traffic.owed[self._site.host(name or host.name)].clear()
