@@ -117,21 +117,37 @@ class _View:
         self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
         """Each log entry reads the same few rows, and a view never changes."""
+        self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
+        """Has for a table the start of its last scan and the first key from there on, or None if it has none.
+
+        Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
+        """
         self.reached = _reached(transaction, handles[CHECKPOINT])
         """(log index, anchor)"""
 
     def abort(self) -> None:
         self.recent.clear()
+        self._gaps.clear()
         self.transaction.abort()
 
     def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
-        if table not in self.handles or limit <= 0:
+        if table not in self.handles or limit <= 0 or self._is_in_gap(table, start, stop):
             return []
         begin = start[: limits.KEY_BYTES]
         rows = self.rows(table, begin, behind=begin < start)
+        first = list(islice(rows, 1))
+        self._gaps[table] = bytes(start), first[0][0] if first else None
+        rows = chain(first, rows) if first else iter(())
         if stop is not None:
             rows = takewhile(lambda row: row[0] < stop, rows)
         return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
+
+    def _is_in_gap(self, table: str, start: bytes, stop: bytes | None) -> bool:
+        """Return True if the last scan has shown that the table has no row with start <= key < stop."""
+        if table not in self._gaps or type(start) is not bytes or type(stop) is not bytes:
+            return False  # Some binary types fail in a scan, and must do so on every node, whatever it remembers.
+        gap_start, next_key = self._gaps[table]
+        return gap_start <= start and (next_key is None or stop <= next_key)
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         if table not in self.handles:

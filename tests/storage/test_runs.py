@@ -261,6 +261,17 @@ def test_a_large_table_gets_a_filter_only_when_the_bursts_last(tmp_path: Path, m
         assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
 
 
+def test_a_scan_finds_the_same_rows_whatever_was_scanned_before(written: Written) -> None:
+    for _ in range(5):
+        written.burst(150)
+        keys = sorted(written.rows)
+        bounds = [b"", *(key + more for key in (*keys[:2], *keys[-2:]) for more in (b"", b"\0", b"\1"))]
+        for _ in range(300):
+            start, stop = written.chance.choices(bounds, k=2)
+            found = [key for key, _ in written.store.scan("a.one", start, stop, 3)]
+            assert found == [key for key in keys if start <= key < stop][:3]
+
+
 def test_a_full_filter_is_replaced(written: Written) -> None:
     seen = []
     for _ in range(60):
