@@ -6,6 +6,7 @@ The status, the alarms and the errors of a node that must not start all take the
 2. What may only be stopped is started first, because that loses nothing.
 3. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
 4. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
+5. A host with outdated data leaves the advice to a running member, unless it can see all that matters.
 
 Where two versions of the data exist, only the operator can choose. The step then has no command.
 """
@@ -69,6 +70,8 @@ class Situation:
     """Maps each member to its host and port."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Maps each member that is `OUTSIDE` to the reason, if that is known."""
+    is_superseded: bool = False
+    """This is True if a member is known to have been recovered as a new cluster, even if it is silent by now."""
     has_mail: bool = True
     has_app: bool = False
     """This is True if commands that work on a data directory need the option --app."""
@@ -124,6 +127,8 @@ def while_stopped(command: str) -> str:
 
 def next_step(situation: Situation) -> NextStep | None:
     """Return the step that comes first, or None if all members are up."""
+    if _knows_too_little(situation):
+        return _defer(situation)
     in_order = [
         *situation.having(MemberStanding.RECOVERED),
         *situation.having(MemberStanding.REMOVED, MemberStanding.MOVED, MemberStanding.FULL),
@@ -157,6 +162,31 @@ def step_for(situation: Situation, name: str) -> NextStep:
             return new_step(f"{cause}: {reason}", name)
         case _:
             return _go_on_without(situation, name)
+
+
+def _knows_too_little(situation: Situation) -> bool:
+    """Return True if this host cannot simply be replaced, and a running member knows better what else to do."""
+    if situation.having(MemberStanding.RECOVERED) or situation.can_change_members(MemberStanding.UP):
+        return False
+    running = situation.having(MemberStanding.UP)
+    match situation.standings[situation.me]:
+        case MemberStanding.UNACCEPTED:  # Members may have come and gone since this host's certificates were made.
+            return bool(running)
+        case MemberStanding.DAMAGED:  # A third member may be damaged as well, or have later data than the second.
+            return bool(running) and len(running) + len(_silent_non_observers(situation)) > 1
+        case _:
+            return False
+
+
+def _defer(situation: Situation) -> NextStep:
+    """Return the step that sends the operator of this host to a running member."""
+    me = situation.me
+    member = situation.having(MemberStanding.UP)[0]
+    cause = (
+        f"{situation.describe(me)}, and may not know how the other members are: follow raftcluster status on {member}. "
+        f"If that only points back to {me}, run on {me}: "
+    )
+    return new_step(cause + _rejoin_with_token(situation, member, is_member=True), member)
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:
@@ -230,7 +260,8 @@ def _replace(situation: Situation, name: str) -> NextStep:
             return new_step(cause, member, f"raftcluster members remove {name}")
         case MemberStanding.EMPTY:
             return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
-        case MemberStanding.UNACCEPTED:
+        case MemberStanding.UNACCEPTED:  # Members that it has not heard of may be down.
+            cause += f"; first follow raftcluster status on {member}, until that only points back to {name}"
             return new_step(cause, name, _rejoin_with_token(situation, member, is_member=True))
         case _:
             if_gone = None if name == situation.me else _if_gone(situation, name)
@@ -251,6 +282,11 @@ def _recover(situation: Situation) -> NextStep:
     if set(situation.voters) != {host}:
         data = "changes and held mail" if situation.has_mail else "changes"
         cause += f"; {data} that have not reached {host} will be lost"
+    if situation.is_superseded:
+        cause += (
+            ". But if a further host has joined the recovered cluster, follow raftcluster status there instead, "
+            f"and then run on {situation.me}: {_rejoin_with_token(situation, 'MEMBER')}"
+        )
     # `recover` would count a node that still runs, although it can never take part again.
     stops = [f"ssh {name} {STOP}" for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
     return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
@@ -22,12 +22,19 @@ from raftcluster.transport.ports import Peer
 
 
 def stored_step(
-    directory: DataDirectory, node: Mapping[str, Any], own: MemberStanding, *, ask: bool = False, has_app: bool = False
+    directory: DataDirectory,
+    node: Mapping[str, Any],
+    own: MemberStanding,
+    *,
+    ask: bool = False,
+    has_app: bool = False,
+    damaged: Collection[str] = (),
 ) -> NextStep:
     """Return the next step for a node that cannot take part, because it has the standing `own`.
 
     `node` is node.json. With `ask` the other members are dialled, which may take some seconds. Otherwise they are taken
-    to be up. This reads neither the log nor the tables, so it needs no lock.
+    to be up. This reads neither the log nor the tables, so it needs no lock. `damaged` has the ids of the members that
+    are known to have unusable data.
     """
     me = node["name"]
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
@@ -41,6 +48,9 @@ def stored_step(
         with ThreadPoolExecutor(len(peers)) as pool:
             for learnt in pool.map(lambda peer: _ask(peer, node), peers):
                 standings |= learnt
+    for member in names.keys() & damaged:
+        if standings[names[member]] is MemberStanding.SILENT:  # One that answers may have rejoined.
+            standings[names[member]] = MemberStanding.DAMAGED
     addresses = {peer.label: peer.address for peer in peers} | {me: tuple(node["advertise"])}
     situation = Situation(
         me,

@@ -239,7 +239,7 @@ def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hos
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
     hosts.put_back("mx3")
-    hosts.take(hosts.step_with("mx3", "members replace mx3 mx3"))
+    hosts.take(hosts.step_with("mx3", "until that only points back to mx3"))
     hosts.wait_for_ok()
 
 

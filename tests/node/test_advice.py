@@ -126,6 +126,19 @@ def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
     assert (step["host"], step["cause"]) == ("mx2", "on mx2: old mail; do the same for mx3")
 
 
+@pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
+def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: MemberStanding) -> None:
+    standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
+    step = next_step(Situation("mx2", standings, standings, standings))
+    assert (step["host"], step["command"], step["if_gone"]) == ("mx1", "", None)
+
+
+def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
+    sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
+    step = next_step(sample.situation(["id2"]))["if_gone"]
+    assert "if a further host has joined the recovered cluster" in step["cause"]
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 

@@ -61,7 +61,8 @@ class Operator:
         seen: list[Action | bool] = []
         for _ in looks(PATIENCE_SECONDS):
             troubled = [host for host in self._site.in_service if not self._is_done(host)]
-            advised = self._ask(troubled)
+            # A start that has just failed has printed its own advice, so that host is asked first.
+            advised = self._ask(sorted(troubled, key=lambda each: taken != (each, START)))
             seen.append(advised[0] if advised else not troubled)
             needed = REPEATED_LOOKS if seen[-1] == taken else STEADY_LOOKS
             if seen[-1] and seen[-needed:] == seen[-1:] * needed:
@@ -100,6 +101,17 @@ class Operator:
         """Return the step's command, or the repair that its cause names in words. None means to wait."""
         host = self._site.host(step["host"])
         cause = step["cause"]
+        if referral := re.search(r"status on (\w+)\W+\w+ that only points back to \w+(?:, run on \w+: (.*))?", cause):
+            there = None if self._is_gone(referral[1]) else self._next_step(self._site.host(referral[1]))
+            points_back = there and there["cause"].endswith(f"follow raftcluster status on {asked.name}")
+            return Action(asked, referral[2] or step["command"]) if points_back else None
+        successor = re.search(r"if a further host has joined .*, and then run on \w+: (.*)", cause)
+        further = [each for each in self._site.in_service if each.has_data and each.name not in self._members(asked)]
+        if successor and further:
+            member = further[0]
+            command = successor[1].replace("MEMBER", member.name).replace("ADDRESS", f"{member.name}:9777")
+            is_repaired = (status := member.status()) and all(each["linked"] for each in status["members"])
+            return Action(asked, command) if is_repaired else None
         if step["command"] and not (step["command"] == START and host.is_running):
             return Action(host, step["command"])
         if unlisted := re.search(r"there does not list (\w+), run on \1: (.*)", cause):
@@ -111,10 +123,13 @@ class Operator:
             return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
         if "on no member" in cause and (lost := self._messages_without_file(host)):
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
-        if "restore a backup" in cause and not any(each.has_data for each in self._site.in_service):
+        members = [each for each in self._site.in_service if each.has_data and f"{each.name} was removed" not in cause]
+        if "restore a backup" in cause and not members:
             return Action(host, RESTORE)
         outside = re.search(r"if ([\w, ]+) will not come", cause)
         if outside and any(map(self._is_gone, outside[1].split(", "))):
+            return Action(host, WRITE_ROSTER)
+        if re.search("(secrets|lists) differ|on its list", cause) and self._site.has_different_rosters():
             return Action(host, WRITE_ROSTER)
         if any(each["code"] == "peers" and each["text"] in cause for each in self._alarms(asked)):
             return Action(host, WRITE_ROSTER)

@@ -149,6 +149,10 @@ class Site:
                 self.type(host, "systemctl restart raftcluster")
                 self.wait_for_role(host)
 
+    def has_different_rosters(self) -> bool:
+        """Return True if a host in service has missed a change of the roster, and so has another secret."""
+        return self.has_roster and len({(each.folder / "secret").read_text() for each in self.in_service}) > 1
+
     def repair(self, host: Host) -> None:
         """Put the host's line and its clock right."""
         if host.line != "good":
