@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -64,7 +64,7 @@ class Exclusions(Background):
         self._file = SectorFile(directory.path / RECEIPTS)
         evidence = self._read()
         if replica.me in evidence.excluded:
-            self._stop(evidence.excluded[replica.me], ask=True)
+            self._stop(evidence.excluded[replica.me], ask=True, damaged=evidence.excluded)
         self._saves: deque[tuple[dict[str, Any], Callable[[bool], None]]] = deque()
         ports = RollbackDetectorPorts(
             save=self._save_later, stop=self._stop, on_excluded=self._on_excluded, on_forked=self._on_forked
@@ -113,10 +113,12 @@ class Exclusions(Background):
         self._saves.append((evidence, on_saved))
         self.wake()
 
-    def _stop(self, reason: str, *, ask: bool = False) -> None:
+    def _stop(self, reason: str, *, ask: bool = False, damaged: Collection[str] = ()) -> None:
         """Raise `Excluded`. With `ask`, the members are dialled for its remedy, which the tick thread must not do."""
         name = self._facts["name"]
-        step = stored_step(self._directory, self._facts, MemberStanding.DAMAGED, ask=ask, has_app=self._has_app)
+        step = stored_step(
+            self._directory, self._facts, MemberStanding.DAMAGED, ask=ask, has_app=self._has_app, damaged=damaged
+        )
         raise Excluded(_cause(name, reason), subject=name, remedy=to_remedy(step))
 
     def _on_excluded(self, member: str, reason: str) -> None:
