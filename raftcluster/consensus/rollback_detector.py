@@ -98,6 +98,8 @@ class RollbackDetector:
         """Receives each peer whose link has ended."""
         self._links: dict[str, _Link] = {}
         """Holds every link, whether the replica may use it or not."""
+        self.once_linked: set[str] = set()
+        """These peers have had a link since this node has started."""
         self._unsent: set[str] = set()
         """These peers still need the newest evidence, because it was just saved or their link had no room for it."""
         self._saved_receipt = evidence.receipts.setdefault(self._me, {})
@@ -131,6 +133,7 @@ class RollbackDetector:
         A peer whose version knows no evidence is admitted without an examination.
         """
         self._links[peer] = _Link(kinds, is_checked="evidence" not in kinds)
+        self.once_linked.add(peer)
         self._send(peer)
         self._admit()
 

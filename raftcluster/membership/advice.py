@@ -150,7 +150,7 @@ def step_for(situation: Situation, name: str) -> NextStep:
             return _start(situation, name)
         case MemberStanding.RECOVERED:
             cause += f", and {me} still belongs to the old one; changes that only the old cluster has will be lost"
-            return new_step(cause, me, _rejoin_with_token(situation, name))
+            return new_step(cause + _repair_first(name), me, _rejoin_with_token(situation, name))
         case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
@@ -186,7 +186,13 @@ def _defer(situation: Situation) -> NextStep:
         f"{situation.describe(me)}, and may not know how the other members are: follow raftcluster status on {member}. "
         f"If that only points back to {me}, run on {me}: "
     )
-    return new_step(cause + _rejoin_with_token(situation, member, is_member=True), member)
+    cause += _rejoin_with_token(situation, member, is_member=True)
+    return new_step(cause, member, if_gone=_stop_retired(member))
+
+
+def _stop_retired(name: str) -> NextStep:
+    """Return the step for a host that runs, although its operator has given it up, as by a removal that was lost."""
+    return new_step(f"{name} is out of service, but its node still runs and counts as a member", name, STOP)
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:
@@ -305,6 +311,7 @@ def _ask_a_member(situation: Situation) -> NextStep:
     cause += "; if it is to be a member again, it rejoins"
     if situation.has_mail:
         cause += " with the held mail that it has"
+    cause += _repair_first(members[0])
     if situation.standings[members[0]] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
         command = f"ssh {me} {STOP} && {_admit(situation, me, members[0], is_member=False)}"
         return new_step(cause, members[0], command, _ask_a_member(situation.supposing(members[0], MemberStanding.GONE)))
@@ -314,6 +321,11 @@ def _ask_a_member(situation: Situation) -> NextStep:
         cause = f"{situation.describe(me)}, and too few members run to admit it: {situation.describe(silent[0])}"
         return new_step(cause, silent[0], START, if_gone=rejoin)
     return rejoin
+
+
+def _repair_first(member: str) -> str:
+    """Return the condition for joining the cluster of `member`, whose state a host outside of it cannot see."""
+    return f"; if raftcluster status on {member} misses a member, take the step there first"
 
 
 def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = False) -> str:

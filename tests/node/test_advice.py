@@ -130,13 +130,22 @@ def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
 def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: MemberStanding) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
     step = next_step(Situation("mx2", standings, standings, standings))
-    assert (step["host"], step["command"], step["if_gone"]) == ("mx1", "", None)
+    assert (step["host"], step["command"]) == ("mx1", "")
+    assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = next_step(sample.situation(["id2"]))["if_gone"]
     assert "if a further host has joined the recovered cluster" in step["cause"]
+
+
+def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not_recovered() -> None:
+    sample = NodeSample("mx2", {}, voters=(), leader=None, links={}, peers={"id1": "mx1"})
+    step = next_step(sample.situation(()))
+    assert (step["host"], step["command"]) == ("mx1", START)
+    assert "does not list mx2, run on mx2" in step["cause"]
+    assert "restore a backup" in step["if_gone"]["cause"]
 
 
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:

@@ -4,9 +4,11 @@ import logging
 
 import pytest
 
-from raftcluster import NodeHealth, read_events
+from raftcluster import Node, NodeHealth, read_events
 from raftcluster.internal import limits
+from raftcluster.membership.node_record import REJOINED
 from raftcluster.node.alarms import monitor, sampler
+from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports
@@ -59,6 +61,21 @@ def test_a_dead_member_stays_down_when_it_loses_its_vote(tmp_path, monkeypatch):
         eventually(lambda: dead not in node._monitor._sampler.sample().voters, SECONDS, "the loss of its vote")
         eventually(lambda: "mx2 is down or unreachable; 2 of 2" in NodeHealth.from_status(node.status()).summary)
         assert "alarm-ended" not in events(cluster.path(0), "member-down")
+
+
+def test_a_joining_member_that_has_had_a_link_is_down_without_delay(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.consensus.snapshot_fetcher.SnapshotFetcher.begin", lambda *arguments: None)
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[0]
+        token = str(node.members.invite("new"))
+        listen = ("127.0.0.1", *free_ports(1))
+        joined(tmp_path / "new", address=node.mesh.address, token=token, node="new", listen=listen)
+        with DataDirectory.open(tmp_path / "new") as directory:  # It waits for a copy of the tables, which never comes.
+            directory.update_node(**{REJOINED: True})
+        with Node.open(tmp_path / "new", ready_seconds=0, nameservers="none"):
+            eventually(node.mesh.links)
+        eventually(lambda: "member-down" in node.status()["alarms"])
 
 
 def test_a_joining_member_is_down_only_once_it_is_overdue(tmp_path, monkeypatch, caplog):

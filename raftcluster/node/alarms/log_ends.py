@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
+from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
 MESSAGE: Final = "log_end"
 REPEAT_SECONDS: Final = 1.0
@@ -32,9 +33,11 @@ class LogEnds:
         self._sent_at = -math.inf
         rollback_detector.handlers[MESSAGE] = self._on_message
 
-    def exchange(self, replica: Replica) -> list[str]:
+    def exchange(self, replica: Replica, state_age: float) -> list[str]:
         """Send this node's end if that is due. Return the members that lack what a linked one has committed."""
-        linked = set() if replica.has_leader else replica.guard.linked
+        # A member without a vote takes the last leader for the present one, so only its state shows that none leads.
+        is_led = replica.has_leader and state_age <= BEHIND_SECONDS
+        linked = set() if is_led else replica.guard.linked
         self._of_peers = {peer: end for peer, end in self._of_peers.items() if peer in linked}
         own = _LogEnd(replica.engine.commit_index, replica.journal.last_index)
         if linked and time.monotonic() - self._sent_at >= REPEAT_SECONDS:

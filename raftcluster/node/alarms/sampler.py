@@ -113,7 +113,8 @@ class NodeSampler:
         observers = frozenset(filter(replica.engine.is_observer, view.live()))
         away = [each.node_id for each in view.away(voters)]
         # A member reports its features as soon as it runs. From then on it has no grace, even without a vote.
-        started = {*voters, *away, *view.reported}
+        # One that has had a link has run, too, even if it has stopped before its report.
+        started = {*voters, *away, *view.reported, *(self._rollback_detector.once_linked - replica.guard.linked)}
         names = {
             member: each.name
             for member, each in view.live().items()
@@ -124,6 +125,7 @@ class NodeSampler:
         }
         log_wait = replica.journal.waiting() if replica.health == "ok" else 0.0
         standings = self._standings(view, links)
+        state_age = self._state_age.measure(replica)
         sample = NodeSample(
             name=names.get(replica.me, self._host.name),
             names=names if replica.me in names else {},
@@ -133,13 +135,14 @@ class NodeSampler:
             links=links,
             older=[peer for peer in links if not self._rollback_detector.can_send(peer, "alarms")],
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
+            peers={peer: each.label for peer, each in self._mesh.peers.items()},
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
             time_lag=replica.leadership.time_lag / 1000,
             unresolved=self._unresolved,
             disk_wait=max(self._disk.waiting(), log_wait),
             commit_index=replica.engine.commit_index,
             indexes={**match_indexes(replica), replica.me: replica.engine.applied},
-            state_age=self._state_age.measure(replica),
+            state_age=state_age,
             is_fetching=replica.is_fetching,
             cluster_alarms=self._extensions.cluster_alarms,
             has_mail=self._has_mail,
@@ -150,7 +153,7 @@ class NodeSampler:
             refusals=self._refusals(standings),
             standings=standings,
             asleep=[member for member, each in view.live().items() if each.asleep_since],
-            behind=self._log_ends.exchange(replica),
+            behind=self._log_ends.exchange(replica, state_age),
             own_address=sockets.text(self._membership.own_address),
         )
         return sample, view

@@ -12,12 +12,14 @@ from importlib import import_module
 import raftcluster
 from raftcluster.cli.main import main as command
 from raftcluster.mail.greylist.client_names import load_suffixes
+from raftcluster.node.alarms import sampler
 from tests.chaos.stories.hosts import INTERPRETER, enter
 
 for _package in ("assembly", "lifecycle", "mail", "node", "server"):
     for _module in pkgutil.walk_packages(import_module(f"raftcluster.{_package}").__path__, f"raftcluster.{_package}."):
         import_module(_module.name)
 load_suffixes()
+sampler.JOINING_SECONDS = 90.0  # No story waits ten minutes for the alarm about a joiner that has never started.
 raftcluster.set_interpreter(os.environ[INTERPRETER])
 
 

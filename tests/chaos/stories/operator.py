@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from tests.chaos.stories.hosts import FINAL_EXIT_CODES, Host
+from tests.chaos.stories.hosts import FINAL_EXIT_CODES, LMTP_PORT, Host
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.site import Site, looks
 from tests.chaos.stories.traffic import Traffic, is_ok
@@ -23,9 +23,15 @@ STEADY_LOOKS = 3
 REPEATED_LOOKS = 7
 """The step that was just taken counts again only after this many looks, because an alarm outlasts its cause."""
 START = "systemctl start raftcluster"
+STOP = "systemctl stop raftcluster"
 EMPTY_FORMER = "find /var/lib/raftcluster/quarantine-former -type f -delete"
 RESTORE = "the manual's steps to restore a backup"
 WRITE_ROSTER = "the manual's steps to change the roster"
+HOLD_MAIL = "the manual's steps to run the quarantine"
+
+
+def _holds_mail(host: Host) -> bool:
+    return bool(host.variables["RAFTCLUSTER_QUARANTINE"])
 
 
 class Action(NamedTuple):
@@ -84,6 +90,8 @@ class Operator:
             while step and self._is_gone(step["host"]) and step["if_gone"]:
                 step = step["if_gone"]
             self._said[host.name] = f"{step['cause']} ({step['host']}# {step['command']})" if step else "no step"
+            if step and step["command"] == STOP and self._site.host(step["host"]).is_running:
+                return Action(self._site.host(step["host"]), STOP), f"{host.name} says: {step['cause']}"
             action = self._to_action(step, host) if step and not self._is_gone(step["host"]) else None
             # A node takes some seconds to notice that a host is gone, so a command that needs one may still change.
             if action and not any(map(self._is_gone, re.findall(r"ssh (\w+)", action.command))):
@@ -93,6 +101,11 @@ class Operator:
     def _next_step(self, host: Host) -> NextStep | None:
         answer = host.status() or json.loads(host.run(["status", "--json"], "").output)
         return answer.get("error", answer)["next_step"]
+
+    def _is_whole(self, name: str) -> bool:
+        """Return True if this host has a leader, and a link to every member."""
+        status = self._site.host(name).status()
+        return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
 
     def _is_gone(self, name: str) -> bool:
         return self._site.hosts.get(name) not in self._site.in_service
@@ -105,17 +118,19 @@ class Operator:
             there = None if self._is_gone(referral[1]) else self._next_step(self._site.host(referral[1]))
             points_back = there and there["cause"].endswith(f"follow raftcluster status on {asked.name}")
             return Action(asked, referral[2] or step["command"]) if points_back else None
+        if (first := re.search(r"status on (\w+) misses a member", cause)) and not self._is_whole(first[1]):
+            return None
         successor = re.search(r"if a further host has joined .*, and then run on \w+: (.*)", cause)
         further = [each for each in self._site.in_service if each.has_data and each.name not in self._members(asked)]
         if successor and further:
             member = further[0]
             command = successor[1].replace("MEMBER", member.name).replace("ADDRESS", f"{member.name}:9777")
-            is_repaired = (status := member.status()) and all(each["linked"] for each in status["members"])
-            return Action(asked, command) if is_repaired else None
+            return Action(asked, command) if self._is_whole(member.name) else None
         if step["command"] and not (step["command"] == START and host.is_running):
             return Action(host, step["command"])
         if unlisted := re.search(r"there does not list (\w+), run on \1: (.*)", cause):
-            return Action(asked, unlisted[2]) if is_ok(host) and asked.name not in self._members(host) else None
+            is_unlisted = self._is_whole(host.name) and asked.name not in self._members(host)
+            return Action(asked, unlisted[2]) if is_unlisted else None
         if choice := re.search(r"To keep that of (\w+), run on \1: (.*)", cause):
             return Action(self._site.host(choice[1]), choice[2])
         if "quarantine-former" in cause:
@@ -123,7 +138,11 @@ class Operator:
             return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
         if "on no member" in cause and (lost := self._messages_without_file(host)):
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
-        members = [each for each in self._site.in_service if each.has_data and f"{each.name} was removed" not in cause]
+        others = [each for each in self._site.in_service if each is not host]
+        if "run another member with --quarantine" in cause and others and not any(map(_holds_mail, others)):
+            return Action(others[0], HOLD_MAIL)
+        without_state = re.findall(r"(\w+) (?:was removed|runs, but has lost its data)", cause)
+        members = [each for each in self._site.in_service if each.has_data and each.name not in without_state]
         if "restore a backup" in cause and not members:
             return Action(host, RESTORE)
         outside = re.search(r"if ([\w, ]+) will not come", cause)
@@ -154,6 +173,9 @@ class Operator:
         if command == WRITE_ROSTER:
             self._site.write_roster()
             return
+        if command == HOLD_MAIL:
+            host.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
+            command = "systemctl restart raftcluster"
         done = self._site.type(host, command)
         # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
         if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
