@@ -305,6 +305,13 @@ class RecordedFiles(ABC):
             files: The name of each file, and its content in pieces. Check a name before you use it in a path.
         """
 
+    def count_absent(self, directory: Path, names: Iterable[str]) -> int:
+        """Return how many of the files with these names a stopped node lacks, so that `recover` can say so.
+
+        `directory` is the node's data directory. The extension is not open.
+        """
+        return 0
+
     def count_only_on(self, node_id: str) -> int:
         """Return the number of recorded files that this member has, and no other member that answers.
 

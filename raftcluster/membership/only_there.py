@@ -3,7 +3,9 @@
     remove, replace   `files_only_on` asks for recorded files, such as held messages. The tables need no question,
                       because the members that stay commit the removal after all earlier changes. The same removal
                       serves a member that rejoins, and an empty host that replaces its former self.
-    recover, preview  `changes_only_on` asks for later changes. Files stay on their hosts, and `rejoin` keeps them.
+    recover, preview  `changes_only_on` asks for later changes. `files_only_elsewhere` counts the files that the
+                      survivor lacks. They are no reason to refuse: they stay on their hosts, and `rejoin` keeps them.
+    founding          needs no count, because an empty host founds nothing once it has heard of any member.
 
 Only a member that answers is asked, so a dead one can always be given up. `check_nothing_lost` turns the answers into
 a refusal, which the option `force` overrides.
@@ -16,6 +18,7 @@ import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
+from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
@@ -51,6 +54,8 @@ class CountedFiles(Protocol):
     name: str
 
     def count_only_on(self, node_id: str) -> int: ...
+    def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None: ...
+    def count_absent(self, directory: Path, names: Iterable[str]) -> int: ...
 
 
 def check_nothing_lost(found: Sequence[OnlyThere], remedy: str) -> None:
@@ -69,6 +74,14 @@ def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float)
         if not found or time.monotonic() >= end:
             return found
         threading.Event().wait(LOOK_SECONDS)
+
+
+def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, bytes]], directory: Path) -> str:
+    """Return a sentence about the recorded files that the stopped node in `directory` lacks, or an empty text."""
+    files = filter(None, (kind.file_of(key, value) for key, value in records))
+    if number := kind.count_absent(directory, (name for name, _ in files)):
+        return f"{kind.name} that are lost unless a host that has them rejoins with its data directory: {number}"
+    return ""
 
 
 def changes_only_on(

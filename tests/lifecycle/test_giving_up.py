@@ -98,6 +98,25 @@ def test_a_recovery_is_refused_while_a_member_with_later_changes_answers(tmp_pat
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
 
 
+def test_a_recovery_counts_the_messages_of_other_hosts_and_a_rejoin_brings_them_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(tmp_path, 2, **HOLDING) as cluster:
+        with monkeypatch.context() as slow_line:
+            stop_copying(slow_line)
+            there = [hold(cluster.nodes[1], message("there")) for _ in range(2)]
+            hold(cluster.nodes[0], message("here"))
+            cluster.stop(0)
+            cluster.stop(1)
+        loss = "held messages that are lost unless a host that has them rejoins with its data directory: 2"
+        assert backup.preview(cluster.path(0)).possible_loss == loss
+        assert loss in run(cluster.path(0), "recover", "--confirm", "test").stderr
+        recovered = cluster.start(0)
+        cluster.start(1, ready_seconds=0)
+        move(cluster, 1, recovered)
+        eventually(lambda: all(file_of(recovered, each).exists() for each in there))
+
+
 @pytest.fixture
 def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """mx0 has stopped first, and is recovered. mx1, which went on alone and held a message, is back."""

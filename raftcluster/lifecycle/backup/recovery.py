@@ -34,6 +34,7 @@ from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
+from raftcluster.extension import Extension
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -45,7 +46,7 @@ from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import majority
 from raftcluster.membership.node_record import has_mail
-from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_nothing_lost
+from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.recovery_statement import GIVEN_UP, RECOVERED_MEMBERS, STATEMENT, RecoveryStatement
@@ -137,7 +138,7 @@ class Preview:
     unfinished: bool
     """Whether a recovery was begun here, and has to be completed by calling `backup.recover` again."""
     possible_loss: str = ""
-    """What a recovery loses if a running member is ahead, or this node had given up its vote. Else it is empty."""
+    """What this node is known to lack, such as the later changes of a running member or held mail. It may be empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +162,7 @@ class Recovered:
     removed: list[str]
     """The names of the members that have to join again."""
     possible_loss: str = ""
-    """What was lost if a running member was ahead, or this node had given up its vote. Else it is empty."""
+    """What this node was known to lack, as in `Preview`."""
     observers: list[str] = field(default_factory=list)
     """The names among `removed` that were observers. Invite them as observers, or they will vote."""
 
@@ -195,7 +196,8 @@ def preview(
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
         me = node["node_id"]
-        everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
+        chosen = choose_extensions(load_mail, has_mail(node), extensions)
+        everything = MachineSet(machines, chosen)
         with StoppedNode(directory, everything, [node["founder"]], features) as state:
             view = state.view()
             facts = _facts(directory, view)
@@ -225,7 +227,7 @@ def preview(
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),
                 (directory.path / RECOVER).exists(),
-                _possible_loss(state, me, answering),
+                _possible_loss(directory, state, me, answering, chosen),
             )
 
 
@@ -271,11 +273,12 @@ def recover(
     """
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
-        everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
+        chosen = choose_extensions(load_mail, has_mail(node), extensions)
+        everything = MachineSet(machines, chosen)
         with StoppedNode(directory, everything, [node["founder"]], features) as state:
             answering = _ask_members(directory, state, node)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
-            possible_loss = _possible_loss(state, node["node_id"], answering)
+            possible_loss = _possible_loss(directory, state, node["node_id"], answering, chosen)
             return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
 
 
@@ -382,8 +385,13 @@ def _later_changes(answering: _Answers) -> list[OnlyThere]:
     return sorted(filter(None, answering.values()), key=lambda each: (-each.number, each.member))
 
 
-def _possible_loss(state: StoppedNode, me: str, answering: _Answers) -> str:
+def _possible_loss(
+    directory: DataDirectory, state: StoppedNode, me: str, answering: _Answers, extensions: Sequence[Extension]
+) -> str:
     losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
+    for extension in extensions:
+        for kind in extension.recorded_files:
+            losses.append(files_only_elsewhere(kind, state.rows(kind.table), directory.path))
     return "; ".join(filter(None, losses))
 
 

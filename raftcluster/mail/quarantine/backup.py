@@ -57,6 +57,9 @@ class MessageFiles(RecordedFiles):
             return False
         return True
 
+    def count_absent(self, directory: Path, names: Iterable[str]) -> int:
+        return sum(not (directory / self._folder / name).is_file() for name in names)
+
     def count_only_on(self, node_id: str) -> int:
         return self._census.count_only_on(node_id)
 
