@@ -37,7 +37,7 @@ class MemberStanding(Enum):
     MOVED = "has a new address that the other members do not know"
     EMPTY = "runs, but has lost its data"
     DAMAGED = "has data that is damaged or was put back to an earlier state"
-    UNACCEPTED = "has no key that the other members accept"
+    UNACCEPTED = "may have no key that the other members accept"
     FORKED = "runs, but has another version of the data"
     FOREIGN = "runs another cluster"
     RECOVERED = "was recovered as a new cluster"

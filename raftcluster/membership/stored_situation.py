@@ -17,6 +17,7 @@ from raftcluster.membership.recovery_statement import standing_of
 from raftcluster.status import NextStep
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
+from raftcluster.transport.certificates import root_subject
 from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.ports import Peer
 
@@ -45,9 +46,12 @@ def stored_step(
     observers = [name for member, name in names.items() if not any(member in each for each in voters_over_time)]
     standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
     if ask and peers:
+        generation = max(keystore.trust().trusted, default=0)
         with ThreadPoolExecutor(len(peers)) as pool:
-            for learnt in pool.map(lambda peer: _ask(peer, node), peers):
-                standings |= learnt
+            for learnt in pool.map(lambda peer: _ask(peer, node, generation), peers):
+                standings |= {
+                    name: each for name, each in learnt.items() if standings[name] is not MemberStanding.REMOVED
+                }
     for member in names.keys() & damaged:
         if standings[names[member]] is MemberStanding.SILENT:  # One that answers may have rejoined.
             standings[names[member]] = MemberStanding.DAMAGED
@@ -67,8 +71,12 @@ def stored_step(
     return step
 
 
-def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, MemberStanding]:
-    """Dial a peer, and return the standings that this shows, by name. The peer may know that this node was removed."""
+def _ask(peer: Peer, node: Mapping[str, Any], generation: int) -> dict[str, MemberStanding]:
+    """Dial a peer, and return the standings that this shows, by name.
+
+    The peer may know that this node was removed. If its certificates are later than this node's `generation`, the key
+    of this node may have been replaced, so that only a token is sure to admit it.
+    """
     origin = node["listen"][0]
     try:
         with closing(dial_untrusted(peer.address, origin=origin)) as stream:
@@ -76,6 +84,7 @@ def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, MemberStanding]:
         standing = standing_of(greeting, node["cluster_id"], peer.node_id)
         if standing is not MemberStanding.OUTSIDE:
             return {peer.label: standing}
+        _, their_generation = root_subject(greeting["root"])
         # The question is public, and the program's state machines are not known here.
         hello = {key: greeting.get(key) for key in ("product", "schema")}
         with closing(dial_untrusted(peer.address, hello, origin=origin)) as stream:
@@ -84,5 +93,6 @@ def _ask(peer: Peer, node: Mapping[str, Any]) -> dict[str, MemberStanding]:
             answer = stream.receive()
     except RaftclusterError:
         return {peer.label: MemberStanding.SILENT}
-    is_removed = isinstance(answer, dict) and answer.get("refused") == Removed.code
-    return {node["name"]: MemberStanding.REMOVED} if is_removed else {}
+    if isinstance(answer, dict) and answer.get("refused") == Removed.code:
+        return {node["name"]: MemberStanding.REMOVED}
+    return {node["name"]: MemberStanding.UNACCEPTED} if their_generation > generation else {}

@@ -172,7 +172,11 @@ class HeldMail:
                 "do not empty or replace any host yet; if the number does not fall, start the members that are down",
             ),
             ("on no linked member", tally.away, "start the members that are down"),
-            ("on no member", tally.lost, "start the host that received them with --quarantine, or else discard them"),
+            (
+                "on no member",
+                tally.lost,
+                "start the host that received them with --quarantine, or let it rejoin; or else discard them",
+            ),
             ("damaged on this host", self.copies.damaged(), "no linked member has an intact copy: run `verify`"),
             (
                 "on this host only",

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from raftcluster.status import NextStep
 
 MOST_STEPS = 5
+DAMAGED_EXIT_CODE = 18
 PATIENCE_SECONDS = 150.0
 """The operator waits this long for OK or for something to do. An empty host replaces itself only after a minute."""
 STEADY_LOOKS = 3
@@ -45,6 +46,7 @@ class Operator:
         self._traffic = traffic
         self._restore = restore
         self._said: dict[str, str] = {}
+        self._damaged: set[Host] = set()
 
     def follow_advice(self) -> None:
         """Put lines and clocks right, and then take the advised steps until all hosts in service say OK."""
@@ -87,7 +89,7 @@ class Operator:
         self._said = {}
         for host in sorted(hosts, key=lambda each: (not each.has_failed, not each.is_running)):
             step = self._next_step(host)
-            while step and self._is_gone(step["host"]) and step["if_gone"]:
+            while step and step["if_gone"] and (self._is_gone(step["host"]) or self._is_futile(step)):
                 step = step["if_gone"]
             self._said[host.name] = f"{step['cause']} ({step['host']}# {step['command']})" if step else "no step"
             if step and step["command"] == STOP and self._site.host(step["host"]).is_running:
@@ -107,6 +109,11 @@ class Operator:
         status = self._site.host(name).status()
         return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
 
+    def _is_futile(self, step: NextStep) -> bool:
+        """Return True if the step starts a host whose last start has shown that its data is lost."""
+        host = self._site.host(step["host"])
+        return step["command"] == START and host.has_failed and host in self._damaged
+
     def _is_gone(self, name: str) -> bool:
         return self._site.hosts.get(name) not in self._site.in_service
 
@@ -116,7 +123,8 @@ class Operator:
         cause = step["cause"]
         if referral := re.search(r"status on (\w+)\W+\w+ that only points back to \w+(?:, run on \w+: (.*))?", cause):
             there = None if self._is_gone(referral[1]) else self._next_step(self._site.host(referral[1]))
-            points_back = there and there["cause"].endswith(f"follow raftcluster status on {asked.name}")
+            is_led = there and (self._site.host(referral[1]).status() or {}).get("leader")
+            points_back = is_led and there["host"] == asked.name and "Choose the data" not in there["cause"]
             return Action(asked, referral[2] or step["command"]) if points_back else None
         if (first := re.search(r"status on (\w+) misses a member", cause)) and not self._is_whole(first[1]):
             return None
@@ -177,6 +185,8 @@ class Operator:
             host.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
             command = "systemctl restart raftcluster"
         done = self._site.type(host, command)
+        if command == START and done.code == DAMAGED_EXIT_CODE:
+            self._damaged.add(host)
         # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
         if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
             raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
