@@ -148,6 +148,17 @@ def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not
     assert "restore a backup" in step["if_gone"]["cause"]
 
 
+def test_a_host_that_is_still_joining_follows_a_recovery() -> None:
+    sample = NodeSample("mx2", {}, {"id1"}, leader=None, links={}, joining={"id2": "mx2"}, peers={"id1": "mx1"})
+    step = next_step(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
+    assert "ssh mx1 raftcluster invite mx2" in step["command"]
+
+
+def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
+    alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
+    assert "must wait until mx2 can take part" in first_step(sample_of(1).situation(()), alarms, ["mx2"])["cause"]
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 

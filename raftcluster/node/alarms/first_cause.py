@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from raftcluster.membership.advice import Situation, new_step, next_step
@@ -23,8 +23,11 @@ _COMMANDS: Final = {
 """Maps an alarm to the command that comes next, once all members are up. Other alarms need a repair, or only time."""
 
 
-def first_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> NextStep:
-    """Return the next step, given at least one alarm. Missing members come first, because most commands need them."""
+def first_step(situation: Situation, alarms: Sequence[ClusterAlarm], joining: Collection[str] = ()) -> NextStep:
+    """Return the next step, given at least one alarm. Missing members come first, because most commands need them.
+
+    `joining` has the names of the members that have not reported their features yet.
+    """
     if step := next_step(situation):
         return step
     if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
@@ -32,6 +35,8 @@ def first_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> NextStep
     alarm = min(alarms, key=_rank)
     host = alarm.subject if alarm.subject in situation.standings else situation.me
     cause = str(alarm)
+    if joining and alarm.code not in _CONSEQUENCES:
+        cause += f"; a command that needs all members must wait until {' and '.join(sorted(joining))} can take part"
     subjects = {each.subject for each in alarms if each.code == alarm.code}
     if others := sorted(subjects.intersection(situation.standings) - {host}):
         cause += f"; do the same for {', '.join(others)}"

@@ -150,7 +150,8 @@ class AlarmMonitor(Background):
         if not alarms:
             return None
         sample = self._sampler.sample()
-        return first_step(sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full), alarms)
+        situation = sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full)
+        return first_step(situation, alarms, sample.joining.values())
 
     def lately_linked(self) -> set[str]:
         """Return the ids of the peers that have had a link too recently to count as down."""

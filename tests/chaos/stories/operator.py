@@ -144,7 +144,7 @@ class Operator:
         if "quarantine-former" in cause:
             others = re.findall(r"\w+", cause.partition("do the same for")[2])
             return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
-        if "on no member" in cause and (lost := self._messages_without_file(host)):
+        if "on no member" in cause and "must wait" not in cause and (lost := self._messages_without_file(host)):
             return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
         others = [each for each in self._site.in_service if each is not host]
         if "run another member with --quarantine" in cause and others and not any(map(_holds_mail, others)):
