@@ -117,6 +117,17 @@ def test_a_recovery_counts_the_messages_of_other_hosts_and_a_rejoin_brings_them_
         eventually(lambda: all(file_of(recovered, each).exists() for each in there))
 
 
+def test_a_second_recovery_is_refused_while_the_first_one_is_unknown_here(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        cluster.stop(0)
+        cluster.stop(1)
+        backup.recover(cluster.path(0), confirm="test")
+        cluster.start(0)
+        with pytest.raises(Rejected, match="mx0 was recovered already"):
+            backup.recover(cluster.path(1), confirm="test")
+        assert backup.recover(cluster.path(1), confirm="test", force=True).removed == ["mx0"]
+
+
 @pytest.fixture
 def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """mx0 has stopped first, and is recovered. mx1, which went on alone and held a message, is back."""

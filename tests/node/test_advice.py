@@ -159,6 +159,14 @@ def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
     assert "must wait until mx2 can take part" in first_step(sample_of(1).situation(()), alarms, ["mx2"])["cause"]
 
 
+def test_a_silent_observer_is_tried_before_a_recovery() -> None:
+    voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.GONE}
+    observers = dict.fromkeys(["web1", "web2"], MemberStanding.SILENT)
+    step = next_step(Situation("mx1", voters | observers, voters, voters, observers))
+    assert (step["host"], step["command"]) == ("web1", START)
+    assert "raftcluster recover" in step["if_gone"]["command"]
+
+
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
     assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
 

@@ -40,7 +40,7 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import to_remedy
+from raftcluster.membership.advice import MemberStanding, to_remedy
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
@@ -49,7 +49,13 @@ from raftcluster.membership.node_record import has_mail
 from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
-from raftcluster.membership.recovery_statement import GIVEN_UP, RECOVERED_MEMBERS, STATEMENT, RecoveryStatement
+from raftcluster.membership.recovery_statement import (
+    GIVEN_UP,
+    RECOVERED_MEMBERS,
+    STATEMENT,
+    RecoveryStatement,
+    standing_of,
+)
 from raftcluster.membership.tables import ClusterView
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
@@ -202,7 +208,7 @@ def preview(
             view = state.view()
             facts = _facts(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
-            answering = _ask_members(directory, state, node)
+            answering, _ = _ask_members(directory, state, node)
             members = []
             for each in sorted(view.live().values(), key=lambda member: member.name):
                 here = each.node_id == me
@@ -263,10 +269,10 @@ def recover(
         The names and ids of the new cluster and its node, and the members that have to join again.
 
     Raises:
-        Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority answers (`quorum-alive`), this
-            node is the only voter (`quorum-not-lost`), it was removed (`removed`), it holds no state
-            (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that answers has later
-            changes (`only-there`).
+        Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority or a recovered member answers
+            (`quorum-alive`), this node is the only voter (`quorum-not-lost`), it was removed (`removed`), it holds no
+            state (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that answers has
+            later changes (`only-there`).
         StorageRefusal, StorageFailed, DataVersion: The data cannot be used, as for `backup.preview`.
         StorageFull: The disk has no room for the new state.
         Refusal: The process that makes the certificates cannot be run.
@@ -276,7 +282,9 @@ def recover(
         chosen = choose_extensions(load_mail, has_mail(node), extensions)
         everything = MachineSet(machines, chosen)
         with StoppedNode(directory, everything, [node["founder"]], features) as state:
-            answering = _ask_members(directory, state, node)
+            answering, recovered = _ask_members(directory, state, node)
+            if not force and not (directory.path / RECOVER).exists():
+                _check_no_unnoticed_recovery(node, recovered)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
             possible_loss = _possible_loss(directory, state, node["node_id"], answering, chosen)
             return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
@@ -434,8 +442,27 @@ def _check_quorum_lost(
         )
 
 
-def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, Any]) -> _Answers:
-    """Ask all other members at once whether they still run this cluster, and what exists only there."""
+def _check_no_unnoticed_recovery(node: dict[str, Any], recovered: Sequence[Member]) -> None:
+    """Raise `Rejected` if a member was recovered, and this node has not raised its alarm about that.
+
+    After that alarm, a recovery here is the operator's choice of this node's data.
+    """
+    for member in recovered:
+        if member.node_id not in node.get(RECOVERED_MEMBERS, {}):
+            raise rejected(
+                "quorum-alive",
+                f"{member.name} was recovered already, and runs the new cluster",
+                subject=member.name,
+                remedy="start this node and follow raftcluster status; recover --force makes a second cluster",
+            )
+
+
+def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, Any]) -> tuple[_Answers, list[Member]]:
+    """Ask all other members at once whether they still run this cluster, and what exists only there.
+
+    The second result has the members that run a recovered cluster instead.
+    """
+    recovered: list[Member] = []
     view = state.view()
     cluster_id = _facts(directory, view).cluster_id
     keystore = Keystore(directory, cluster_id, node["node_id"])
@@ -449,13 +476,16 @@ def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, A
             log.info("no answer from %s:%s: %s", member.host, member.port, error)
             return {}
         stream.close()
+        if standing_of(stream.greeting, cluster_id, member.node_id) is MemberStanding.RECOVERED:
+            recovered.append(member)
         if stream.greeting.get("cluster") != cluster_id:
             return {}
         return {member.node_id: changes_only_on(member, stream.greeting, keystore, origin, last_index)}
 
     others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     with ThreadPoolExecutor(max(1, len(others))) as pool:
-        return {node_id: later for answer in pool.map(ask, others) for node_id, later in answer.items()}
+        answers = {node_id: later for answer in pool.map(ask, others) for node_id, later in answer.items()}
+    return answers, recovered
 
 
 def _carry_out(
