@@ -118,7 +118,7 @@ class Operator:
         return self._site.hosts.get(name) not in self._site.in_service
 
     def _to_action(self, step: NextStep, asked: Host) -> Action | None:
-        """Return the step's command, or the repair that its cause names in words. None means to wait."""
+        """Return what a step asks for, given the conditions that its cause names. None means to wait."""
         host = self._site.host(step["host"])
         cause = step["cause"]
         if referral := re.search(r"status on (\w+)\W+\w+ that only points back to \w+(?:, run on \w+: (.*))?", cause):
@@ -141,6 +141,10 @@ class Operator:
             return Action(asked, unlisted[2]) if is_unlisted else None
         if choice := re.search(r"To keep that of (\w+), run on \1: (.*)", cause):
             return Action(self._site.host(choice[1]), choice[2])
+        return self._to_repair(cause, host, asked)
+
+    def _to_repair(self, cause: str, host: Host, asked: Host) -> Action | None:
+        """Return the repair on `host` that a cause without a command names in words, or None to wait."""
         if "quarantine-former" in cause:
             others = re.findall(r"\w+", cause.partition("do the same for")[2])
             return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
