@@ -69,7 +69,10 @@ SWEEP_DEBT: Final = 8  # slices that a sweep may be late before units wait for i
 FILTER_KEYS: Final = 32_000_000  # Larger tables have no filter, which would take 32 MB.
 FILTER_BITS: Final = 8
 FILTER_SHARE: Final = 64
-"""A table gets a filter once bursts have changed one of this many rows. Reading all keys does not pay for fewer."""
+"""A table gets a filter only when it has at most this many rows for each key that bursts have changed.
+
+Building a filter reads all keys of the table, which is more work than the look-ups of a short burst.
+"""
 RECENT_ROWS: Final = 64  # that a view keeps in memory, ...
 RECENT_KEY_BYTES: Final = 16  # ... if their keys are shorter, as those of settings and cursors, ...
 RECENT_VALUE_BYTES: Final = 1024  # ... and their values no longer
@@ -118,7 +121,7 @@ class _View:
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
         """Each log entry reads the same few rows, and a view never changes."""
         self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
-        """Has for a table the start of its last scan and the first key from there on, or None if it has none.
+        """Maps a table to a range without rows: from the start of its last scan to the next key, or None for its end.
 
         Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
         """
