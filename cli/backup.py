@@ -256,7 +256,10 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
 @click.option(
     "--force",
     is_flag=True,
-    help="Recover even if a running member has later changes, or a majority runs and stays a separate cluster.",
+    help=(
+        "Recover even if a running member has later changes or was recovered already, "
+        "or a majority runs and stays a separate cluster."
+    ),
 )
 @app_option
 @reason_option

@@ -271,9 +271,13 @@ def _replace(situation: Situation, name: str) -> NextStep:
             return new_step(cause, member, f"raftcluster members remove {name}")
         case MemberStanding.EMPTY:
             return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
-        case MemberStanding.UNACCEPTED:  # Members that it has not heard of may be down.
+        case MemberStanding.UNACCEPTED:
+            command = _rejoin_with_token(replace(situation, me=name), member, is_member=True)
+            if name != situation.me:
+                return new_step(cause, name, command, _if_gone(situation, name))
+            # Members that this host has not heard of may be down.
             cause += f"; first follow raftcluster status on {member}, until that only points back to {name}"
-            return new_step(cause, name, _rejoin_with_token(situation, member, is_member=True))
+            return new_step(cause, name, command)
         case _:
             if_gone = None if name == situation.me else _if_gone(situation, name)
             return new_step(cause, name, while_stopped(_with_app(situation, "raftcluster rejoin")), if_gone)

@@ -189,6 +189,9 @@ class NodeMembership:
         for peer in self.reconciler.other_chains() & awake:
             if standings.get(peer) is MemberStanding.OUTSIDE:
                 standings[peer] = MemberStanding.FORKED
+        for peer in self._admission.with_unknown_key():
+            if standings.get(peer) is MemberStanding.OUTSIDE:
+                standings[peer] = MemberStanding.UNACCEPTED
         refusal = self.reconciler.refusal
         if refusal is not None and refusal.code in _KEY_REFUSALS:
             standings = {

@@ -134,6 +134,19 @@ def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: Me
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
+def test_a_partner_with_an_unknown_key_is_not_replaced_without_its_endorsement() -> None:
+    standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED}
+    step = next_step(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
+    assert step["command"] == f"ssh mx2 {STOP} && {STOP} && raftcluster recover && {START}"
+
+
+def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
+    standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED, "mx3": MemberStanding.UP}
+    step = next_step(Situation("mx1", standings, standings, standings))
+    assert step["host"] == "mx2"
+    assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
+
+
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = next_step(sample.situation(["id2"]))["if_gone"]

@@ -208,7 +208,7 @@ def preview(
             view = state.view()
             facts = _facts(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
-            answering, _ = _ask_members(directory, state, node)
+            answering, recovered = _ask_members(directory, state, node)
             members = []
             for each in sorted(view.live().values(), key=lambda member: member.name):
                 here = each.node_id == me
@@ -233,7 +233,7 @@ def preview(
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),
                 (directory.path / RECOVER).exists(),
-                _possible_loss(directory, state, me, answering, chosen),
+                _possible_loss(directory, state, me, answering, recovered, chosen),
             )
 
 
@@ -285,8 +285,8 @@ def recover(
             answering, recovered = _ask_members(directory, state, node)
             if not force and not (directory.path / RECOVER).exists():
                 _check_no_unnoticed_recovery(node, recovered)
+            possible_loss = _possible_loss(directory, state, node["node_id"], answering, recovered, chosen)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
-            possible_loss = _possible_loss(directory, state, node["node_id"], answering, chosen)
             return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
 
 
@@ -394,9 +394,15 @@ def _later_changes(answering: _Answers) -> list[OnlyThere]:
 
 
 def _possible_loss(
-    directory: DataDirectory, state: StoppedNode, me: str, answering: _Answers, extensions: Sequence[Extension]
+    directory: DataDirectory,
+    state: StoppedNode,
+    me: str,
+    answering: _Answers,
+    recovered: Sequence[Member],
+    extensions: Sequence[Extension],
 ) -> str:
     losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
+    losses += [f"{each.name} was recovered already, and this node lacks its later changes" for each in recovered]
     for extension in extensions:
         for kind in extension.recorded_files:
             losses.append(files_only_elsewhere(kind, state.rows(kind.table), directory.path))

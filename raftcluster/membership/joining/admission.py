@@ -47,6 +47,9 @@ MOVE_REASON: Final = "the host that joins cannot look up its name"
 ABSENT_REASON: Final = "a host joins while another one that has joined is not running"
 READMISSION_REASON: Final = "it has slept through a generation"
 
+KEY_REFUSAL_SECONDS: Final = 60.0
+"""A refused key is remembered for this long. Its node asks again every few seconds."""
+
 
 class Admission:
     """Lets hosts into the cluster. Thread: any number of stream threads."""
@@ -79,7 +82,17 @@ class Admission:
         """Held from a removal to its invitation, so that a repeated request finds both or neither."""
         self._changed = threading.Condition()
         self._changes = 0
+        self._key_refusals: dict[str, float] = {}
+        """Maps a member's id to the monotonic time at which it has last asked for readmission with an unknown key."""
         host.on_apply("cluster", self._applied)
+
+    def with_unknown_key(self) -> set[str]:
+        """Return the ids of the members that have lately asked for readmission with a key that is not theirs any more.
+
+        Any host can ask in a member's name. So this is only good for advice about a member that runs without a link.
+        """
+        since = time.monotonic() - KEY_REFUSAL_SECONDS
+        return {member for member, refused in self._key_refusals.copy().items() if refused > since}
 
     def join(self, stream: Stream) -> None:
         """Serve one unauthenticated connection until its request is answered or refused. The transport closes the
@@ -430,6 +443,8 @@ class Admission:
             protocol.READMISSION_CONTEXT, about, (nonce, asked["nonce"]), stream.certificate, request
         )
         proven = _proven(asked["proofs"], message)
+        if node_id in view.live() and not any(pin in view.members[node_id].pins for pin in proven):
+            self._key_refusals[node_id] = time.monotonic()
         member = _proven_member(view, node_id, proven)
         known = [pin for pin in proven if pin in member.pins]
         self._check_clock(asked["time"])
