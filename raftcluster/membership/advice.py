@@ -212,7 +212,8 @@ def _start(situation: Situation, name: str) -> NextStep:
         reason = f": {situation.refusals[other]}" if other in situation.refusals else ""
         causes.append(situation.describe(other) + reason)
     causes.append(f"if {name} runs already, repair the network path to {situation.addresses.get(name, 'it')}")
-    if situation.can_change_members(MemberStanding.SILENT):  # Their firewalls would hide a removal from this host.
+    # The others may have removed this host, even if one of them has gone since. Their firewalls would hide that.
+    if situation.can_change_members(MemberStanding.SILENT, MemberStanding.GONE):
         me = situation.me
         causes.append(
             f"if raftcluster status there does not list {me}, run on {me}: {_rejoin_with_token(situation, name)}"

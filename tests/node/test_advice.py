@@ -147,6 +147,12 @@ def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
+def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone() -> None:
+    standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
+    step = next_step(Situation("mx2", standings, standings, standings))["if_gone"]
+    assert "there does not list mx2" in step["cause"]
+
+
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = next_step(sample.situation(["id2"]))["if_gone"]
