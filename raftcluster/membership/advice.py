@@ -159,7 +159,8 @@ def step_for(situation: Situation, name: str) -> NextStep:
             return _choose(situation, name)
         case MemberStanding.OUTSIDE | MemberStanding.UP:
             reason = situation.refusals.get(name, f"if this lasts, follow raftcluster status on {name}")
-            return new_step(f"{cause}: {reason}", name)
+            is_other = situation.standings[name] is MemberStanding.OUTSIDE and name != me
+            return new_step(f"{cause}: {reason}", name, if_gone=_stop_retired(name) if is_other else None)
         case _:
             return _go_on_without(situation, name)
 
@@ -271,7 +272,8 @@ def _replace(situation: Situation, name: str) -> NextStep:
                 cause += "; held mail of which it had the only copy is lost"
             return new_step(cause, member, f"raftcluster members remove {name}")
         case MemberStanding.EMPTY:
-            return new_step(f"{cause}; it replaces its former member by itself, after a minute", name)
+            cause += "; it replaces its former member by itself, after a minute"
+            return new_step(cause, name, if_gone=_if_gone(situation, name))
         case MemberStanding.UNACCEPTED:
             command = _rejoin_with_token(replace(situation, me=name), member, is_member=True)
             if name != situation.me:
@@ -321,7 +323,8 @@ def _ask_a_member(situation: Situation) -> NextStep:
     cause += "; if it is to be a member again, it rejoins"
     if situation.has_mail:
         cause += " with the held mail that it has"
-    cause += _repair_first(members[0])
+    # A member that was put back to a snapshot may not know of the removal.
+    cause += f"{_repair_first(members[0])}, and count {me} as gone for good in it"
     if situation.standings[members[0]] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
         command = f"ssh {me} {STOP} && {_admit(situation, me, members[0], is_member=False)}"
         return new_step(cause, members[0], command, _ask_a_member(situation.supposing(members[0], MemberStanding.GONE)))

@@ -153,6 +153,12 @@ def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone
     assert "there does not list mx2" in step["cause"]
 
 
+def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
+    for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
+        standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
+        assert next_step(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
+
+
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = next_step(sample.situation(["id2"]))["if_gone"]

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from raftcluster.status import NextStep
 
 MOST_STEPS = 5
-DAMAGED_EXIT_CODE = 18
+LOST_EXIT_CODES = (13, 18)
+"""A node that was removed, or whose data is damaged, ends with one of these."""
 PATIENCE_SECONDS = 150.0
 """The operator waits this long for OK or for something to do. An empty host replaces itself only after a minute."""
 STEADY_LOOKS = 3
@@ -46,7 +47,7 @@ class Operator:
         self._traffic = traffic
         self._restore = restore
         self._said: dict[str, str] = {}
-        self._damaged: set[Host] = set()
+        self._lost: set[Host] = set()
 
     def follow_advice(self) -> None:
         """Put lines and clocks right, and then take the advised steps until all hosts in service say OK."""
@@ -110,9 +111,9 @@ class Operator:
         return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
 
     def _is_futile(self, step: NextStep) -> bool:
-        """Return True if the step starts a host whose last start has shown that its data is lost."""
+        """Return True if the step starts a host whose last start has shown that it is lost as a member."""
         host = self._site.host(step["host"])
-        return step["command"] == START and host.has_failed and host in self._damaged
+        return step["command"] == START and host.has_failed and host in self._lost
 
     def _is_gone(self, name: str) -> bool:
         return self._site.hosts.get(name) not in self._site.in_service
@@ -189,8 +190,8 @@ class Operator:
             host.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
             command = "systemctl restart raftcluster"
         done = self._site.type(host, command)
-        if command == START and done.code == DAMAGED_EXIT_CODE:
-            self._damaged.add(host)
+        if command == START and done.code in LOST_EXIT_CODES:
+            self._lost.add(host)
         # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
         if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
             raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
