@@ -8,6 +8,9 @@ a cluster that answers in a member's place without one.
 The members that were given up may still be a quorum: after a planned stop, one host is. So that two histories do not
 grow unnoticed, the recovered node's firewall admits them, and it raises an alarm while one runs. A node that has seen
 the statement accepts no changes until it has left the old cluster, or the recovered member is removed there.
+
+If two members were recovered, each without the other, the earlier recovery gives way for as long as the later one
+answers. Both compare the same two signed times, so exactly one of them accepts changes, whatever their clocks say.
 """
 
 from __future__ import annotations
@@ -50,6 +53,8 @@ GIVEN_UP: Final = "given_up"
 It is empty after a recovery that was forced beside a running majority, which is meant to go on. The greeting's field of
 this name says whether it has any.
 """
+FORMER_KEYS: Final = "former_keys"
+"""This field of `recovered_from` has the id and the hexadecimal pins of each other member, by its name."""
 GIVEN_UP_DAYS: Final = 90
 """The members that were given up are expected back for this many days. No certificate is valid for longer."""
 RECOVERED_MEMBERS: Final = "recovered_members"
@@ -181,6 +186,8 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*each) for node_id, each in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         """The members that belong to another cluster, by their ids."""
+        self.later_recoveries: dict[str, Address] = {}
+        """The hosts that this node's recovery has given up, and that run a later recovery. Any thread may read it."""
         self._standings: dict[str, MemberStanding] = {}
         self._can_remove = False
         """True if this cluster has the quorum to remove a member."""
@@ -224,7 +231,8 @@ class RecoveryInquiry(Background):
         )
 
     def _reason_to_suspend(self) -> str:
-        names = ", ".join(sorted(each.name for each in self._recovered.values() if each.has_given_up))
+        members = [each.name for each in self._recovered.values() if each.has_given_up]
+        names = ", ".join(sorted([*members, *self.later_recoveries]))
         return names and f"{self._host.name} accepts no changes, because {names} was recovered as a new cluster"
 
     def _step(self) -> float:
@@ -239,6 +247,7 @@ class RecoveryInquiry(Background):
         outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
         outside |= given_up_members(self._node, view)
         self._keep({node_id: each for node_id, each in self._recovered.items() if node_id in missing})
+        self._give_way_to({name: each for name, each in self.later_recoveries.items() if name in outside})
         if missing:
             quorum = self._quorum()
             away = view.away(quorum.voters)
@@ -286,6 +295,14 @@ class RecoveryInquiry(Background):
     def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
         """Return a text if a host that should be a member runs another cluster."""
         greeting = self._greeting(address)
+        others = {other: each for other, each in self.later_recoveries.items() if other != name}
+        if greeting is not None and self._is_later_recovery(name, greeting):
+            self._give_way_to({**others, name: address})
+            return (
+                f"{name} was recovered after {self._host.name}, which accepts no changes while {name} runs. "
+                f"{_way_to_move(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
+            )
+        self._give_way_to(others)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
         me = self._host.name
@@ -298,6 +315,24 @@ class RecoveryInquiry(Background):
             "Choose the cluster whose data you keep, invite the other hosts there, and run "
             "raftcluster rejoin --invited ADDRESS on each"
         )
+
+    def _is_later_recovery(self, name: str, greeting: Mapping[str, Value]) -> bool:
+        """Return True if this host proves that it was recovered from the same cluster as this node, and later."""
+        own = self._node.get("recovered_from", {})
+        if name not in own.get(FORMER_KEYS, {}) or not own[GIVEN_UP] or greeting.get(GIVEN_UP) is not True:
+            return False
+        node_id, pins = own[FORMER_KEYS][name]
+        other = RecoveryStatement.checked(
+            greeting.get(STATEMENT), own["cluster_id"], node_id, list(map(bytes.fromhex, pins))
+        )
+        if other is None or other.cluster_id != greeting["cluster"]:
+            return False
+        return (other.decided_at, other.cluster_id) > (own["decided_at"], self._node["cluster_id"])
+
+    def _give_way_to(self, later: dict[str, Address]) -> None:
+        if later != self.later_recoveries:
+            self.later_recoveries = later
+            self._suspend(self._reason_to_suspend())
 
     def _greeting(self, address: Address) -> dict[str, Value] | None:
         """Return the greeting at an address, or None if nothing answers."""

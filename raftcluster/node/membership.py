@@ -204,6 +204,10 @@ class NodeMembership:
             standings[me] = MemberStanding.MOVED
         return standings
 
+    def later_recoveries(self) -> dict[str, tuple[str, int]]:
+        """Return the addresses of the hosts to whose recovery this node's own gives way, by their names."""
+        return self._inquiry.later_recoveries
+
     def bury(self, tombstone: bytes, source: str = "a file") -> str:
         """Verify a tombstone, have the reconciler tear this node down, and return the id of the event."""
         statement = self._destruction_recorder.verify(tombstone)

@@ -50,6 +50,7 @@ from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.recovery_statement import (
+    FORMER_KEYS,
     GIVEN_UP,
     RECOVERED_MEMBERS,
     STATEMENT,
@@ -72,10 +73,11 @@ _DECISION: Final[dict[str, type]] = {
     "removed": list,
     "observers": list,
     GIVEN_UP: dict,
+    FORMER_KEYS: dict,
     "decided_at": int,
     "why": list,
 }
-"""The fields of recover.json. "why" is [author, reason]. Earlier versions lack it, "observers" and `GIVEN_UP`."""
+"""The fields of recover.json. "why" is [author, reason]. Earlier versions lack it, "observers" and the two dicts."""
 
 _Answers = dict[str, OnlyThere | None]
 """The other members that answer, by their ids, each with the changes that it has and this node lacks."""
@@ -350,6 +352,7 @@ def _decide(
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
         GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
+        FORMER_KEYS: {each.name: [each.node_id, [pin.hex() for pin in each.pins]] for each in others},
         "decided_at": int(time.time()),
         "why": why,
     }
@@ -363,7 +366,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
     stored = read_object(file)
     if stored is None:
         return None
-    decision = {"why": ["", ""], "observers": [], GIVEN_UP: {}, **stored}
+    decision = {"why": ["", ""], "observers": [], GIVEN_UP: {}, FORMER_KEYS: {}, **stored}
     try:
         if any(type(decision[name]) is not kind for name, kind in _DECISION.items()):
             raise ValueError("a field is of another kind")
@@ -526,6 +529,7 @@ def _carry_out(
             "decided_at": decision["decided_at"],
             "index": index,
             GIVEN_UP: decision[GIVEN_UP],
+            FORMER_KEYS: decision[FORMER_KEYS],
         },
     }
     about.pop(RECOVERED_MEMBERS, None)
