@@ -17,7 +17,7 @@ from kilter.protocol import messages as milter
 from kilter.protocol.buffer import SimpleBuffer
 from kilter.protocol.core import FilterMessage, FilterProtocol, MTAMessage
 
-from raftcluster import Worker
+from raftcluster import RaftclusterError, Worker
 
 SUSPICIOUS = "X-Suspicious-Attachment"
 BUFFER_BYTES = 1 << 20
@@ -43,15 +43,8 @@ class Mail:
             case milter.EnvelopeFrom():
                 self._sender, self._instance, self._added = path(event.sender), secrets.token_hex(8), {}
             case milter.EnvelopeRecipient():
-                verdict = await self._worker.greylist.acheck(
-                    client=self._client, sender=self._sender, recipient=path(event.recipient), instance=self._instance
-                )
-                if verdict.action == "defer":
-                    yield milter.ReplyCode(f"450 4.2.0 {verdict.text}\0".encode())
-                    return
-                if verdict.header:
-                    name, _, text = verdict.header.partition(": ")
-                    self._added[name] = text
+                yield await self._greylist(path(event.recipient))
+                return
             case milter.Header() if event.name == SUSPICIOUS:
                 self._added["X-Spam"] = "Yes"
             case milter.EndOfMessage():
@@ -60,6 +53,22 @@ class Mail:
                 yield milter.Accept()
                 return
         yield milter.Continue()
+
+    async def _greylist(self, recipient: bytes) -> FilterMessage:
+        """Return the reply to RCPT. After an error the client has to try again, so that no mail bounces."""
+        try:
+            verdict = await self._worker.greylist.acheck(
+                client=self._client, sender=self._sender, recipient=recipient, instance=self._instance
+            )
+        except RaftclusterError as error:
+            print(f"a check has failed: {error}", file=sys.stderr)
+            return milter.ReplyCode(b"451 4.3.0 Local error, try again later\0")
+        if verdict.action == "defer":
+            return milter.ReplyCode(f"450 4.2.0 {verdict.text}\0".encode())
+        if verdict.header:
+            name, _, text = verdict.header.partition(": ")
+            self._added[name] = text
+        return milter.Continue()
 
 
 def path(given: bytes | memoryview) -> bytes:

@@ -3,19 +3,21 @@
 python examples/smtpd.py SOCKET HOST:PORT MAILDIR
 
 SOCKET is the node's worker socket (`serve --workers`). How large a message may be is a setting of the cluster:
-`raftcluster config set smtpd/largest 1000000` is in force here at once, and in every other worker on every host.
+`raftcluster config set smtpd/largest 1000000` is in force within a second, here and in all other workers.
 """
 
 import asyncio
 import sys
 import threading
+from collections.abc import Mapping
 from mailbox import Maildir
+from typing import Any
 from uuid import uuid4
 
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
-from raftcluster import RaftclusterError, Worker
+from raftcluster import Worker
 
 LARGEST_BYTES = 10_000_000
 
@@ -27,15 +29,14 @@ class Handler:
         self._worker, self._maildir = worker, maildir
         self.largest = LARGEST_BYTES
 
-    def follow(self) -> None:
-        """A thread of its own: have the setting, whatever it becomes."""
-        try:
-            since = self._worker.call("config.revision")
-            self.largest = self._worker.config.get("smtpd/largest", LARGEST_BYTES)
-            for change in self._worker.config.watch("smtpd/largest", since=since):
-                self.largest = LARGEST_BYTES if change["deleted"] else change["value"]
-        except RaftclusterError as error:
-            print(f"the setting is not followed any more: {error}", file=sys.stderr)
+    def configure(self, values: Mapping[str, Any], revision: int) -> None:
+        """Take the cluster's settings, as soon as the node answers and after each change."""
+        self.largest = values.get("smtpd/largest", LARGEST_BYTES)
+
+    async def handle_exception(self, error: Exception) -> str:
+        """Have the client try again after any error. aiosmtpd would answer 500, and the mail would bounce."""
+        print(f"a command has failed: {error!r}", file=sys.stderr)
+        return "451 4.3.0 Local error, try again later"
 
     async def handle_MAIL(  # noqa: N802 - aiosmtpd's name
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
@@ -72,7 +73,7 @@ class Handler:
 def main(socket: str, host: str, port: int, maildir: str) -> None:
     with Worker(socket) as worker:
         handler = Handler(worker, Maildir(maildir))
-        threading.Thread(target=handler.follow, daemon=True).start()
+        worker.config.apply("smtpd/", handler.configure)
         controller = Controller(handler, host, port)
         controller.start()
         print(f"smtpd at {host}:{port}", flush=True)
