@@ -79,9 +79,8 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
         return
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
-    options = {"with_mail": True} if with_mail else {}  # A node of version 0.2 does not know the argument.
     try:
-        for piece in control().stream("backup", local=local, **options):
+        for piece in control().stream("backup", local=local, with_mail=with_mail):
             click.echo(piece, nl=False)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable("the node disconnected, so the backup is cut", remedy="try again") from error
@@ -176,11 +175,11 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
         raise click.UsageError("--off takes no FOLDER, --every or --keep, and no choice about mail")
     if off:
         control().backups.cancel()
-    found = control().backups.status()
+    found: dict[str, Any] = dict(control().backups.status())
     if changes and not (found or folder):
         raise click.UsageError("there is no schedule yet: name a FOLDER")
     if changes:
-        found = control().backups.schedule(**{name: found[name] for name in given if name in found} | changes)
+        found = dict(control().backups.schedule(**{name: found[name] for name in given if name in found} | changes))
     output.result(found, _show_schedule if found else "this node writes no backups by schedule")
     if found and not found.get("with_mail"):
         _warn_of_held_mail("`backup schedule --with-mail`")

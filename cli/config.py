@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, BinaryIO
 
 import click
 
 import raftcluster
+from raftcluster.calls.results import (
+    SchemaDict,
+)
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
@@ -64,7 +68,7 @@ def to_revision(moment: float) -> int:
     return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
-def _text(entry: dict[str, Any] | None) -> str:
+def _text(entry: Mapping[str, Any] | None) -> str:
     return "(unset)" if entry is None or entry["deleted"] else output.one_line(_shown(entry["value"], entry["key"]))
 
 
@@ -91,6 +95,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     A newline is added unless the value ends with one. With --json, the revision, author and reason are printed too. The
     exit code is 1 if the key is not set.
     """
+    found: Mapping[str, Any] | None
     if key.startswith("local/"):
         found = {"key": key, "value": control().config.get(key)} if key in control().config.keys(key) else None
     else:
@@ -323,7 +328,7 @@ def applied() -> None:
 def schema() -> None:
     """Show the registered settings of the embedding program."""
 
-    def show(found: list[dict[str, Any]]) -> None:
+    def show(found: list[SchemaDict]) -> None:
         rows = [
             [f"{each['prefix']}/{name}", json.dumps(kind), each["version"]]
             for each in found

@@ -106,7 +106,7 @@ def _follow() -> dict[str, Any]:
             if now != last:
                 signed, recorded = len(now["signed"]), len(now["recorded"])
                 progress(f"signed by {signed} of {now['needed']} required; recorded on {recorded} nodes")
-            last = now
+            last = dict(now)
         threading.Event().wait(POLL_SECONDS)
     raise Unavailable(
         f"not finished after {TEARDOWN_SECONDS:.0f} s", subject=str(data_directory()), remedy="it continues; see status"

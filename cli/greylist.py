@@ -95,7 +95,8 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
 
     See docs/reference/settings.md in the manual for all settings.
     """
-    wanted, current = {}, control().greylist.settings() if changes else {}
+    wanted = {}
+    current = dict(control().greylist.settings()) if changes else {}
     for change in changes:
         name, equals, value = change.partition("=")
         if not equals:

@@ -25,7 +25,8 @@ def show() -> None:
     that a list does not apply.
     """
     greylist = control().greylist
-    text, settings = greylist.exemptions(), greylist.settings()
+    text = greylist.exemptions()
+    settings = dict(greylist.settings())
     output.result(tomllib.loads(text), lambda _: click.echo(text, nl=False))
     for name, listed in _SWITCHES.items():
         if not settings[name]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -279,7 +279,7 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
     Write the null sender as '<>' or ''.
     """
 
-    def show(found: dict[str, Any]) -> None:
+    def show(found: Mapping[str, Any]) -> None:
         click.echo(_RULES[found["rule"]])
         entries = found["entries"]
         kinds = {each["kind"] for each in entries if each["matches"] and each["effect"] == "allow"}

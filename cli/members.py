@@ -6,6 +6,11 @@ from typing import Any
 
 import click
 
+from raftcluster.calls.results import (
+    InvitationDict,
+    IssuedInvitationDict,
+    MemberDict,
+)
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Address,
@@ -26,11 +31,6 @@ force_option = click.option(
 )
 
 
-def _forced(force: bool) -> dict[str, Any]:
-    """Return the argument `force` only if it is set, because a node of version 0.3 does not know it."""
-    return {"force": True} if force else {}
-
-
 @click.command(cls=Command)
 @click.argument("name")
 @invitation_options
@@ -47,7 +47,7 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
     output.result(invited, _show_invitation)
 
 
-def _show_invitation(invited: dict[str, Any]) -> None:
+def _show_invitation(invited: IssuedInvitationDict) -> None:
     click.echo(
         f"On {invited['name']} run:  raftcluster join {output.address(invited)} --node {invited['name']}", err=True
     )
@@ -65,8 +65,8 @@ def members(ctx: click.Context, removed: bool) -> None:
         output.result(control().members.list(removed=removed), _show_members)
 
 
-def _show_members(found: list[dict[str, Any]]) -> None:
-    rows = [{**row, "address": output.address(row)} for row in found]
+def _show_members(found: list[MemberDict]) -> None:
+    rows: list[dict[str, Any]] = [{**row, "address": output.address(row)} for row in found]
     preferred = control().status().get("preferred", ())
     for row in rows:
         if row["name"] in preferred and row["role"] != "removed":
@@ -94,7 +94,7 @@ def remove(name: str, force: bool, reason: str) -> None:
     NAME may also be a node id. If the member is the leader, it hands over the leadership first. The command is refused
     if the other running members would have no quorum, or if the member runs and has the only copies of held messages.
     """
-    removed = control().members.remove(name, reason=reason, author=author(), **_forced(force))
+    removed = control().members.remove(name, reason=reason, author=author(), force=force)
     output.result(removed, f"removed {removed['name']}")
 
 
@@ -110,9 +110,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     OLD may be down, and NEW may be the same name as OLD. As with `invite`, nothing but the token is written to standard
     output.
     """
-    invited = control().members.replace(
-        old, new, ttl, addresses=addresses, reason=reason, author=author(), **_forced(force)
-    )
+    invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author(), force=force)
     output.result(invited, _show_invitation)
 
 
@@ -205,7 +203,7 @@ def tokens(ctx: click.Context) -> None:
         output.result(control().tokens.list(), _show_tokens)
 
 
-def _show_tokens(found: list[dict[str, Any]]) -> None:
+def _show_tokens(found: list[InvitationDict]) -> None:
     rows = [{**row, "used": row["used_by"] is not None} for row in found]
     output.records("token_id", "name", "expires", "used", "revoked")(rows)
 

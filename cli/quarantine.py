@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 import click
 from click.core import ParameterSource
 
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli import quarantine_upkeep as upkeep
 from raftcluster.cli.common import Commands, Duration, Since, author, control
@@ -60,10 +62,8 @@ def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
     """Add what each host has of the message. It is `intact` only if its record is, and one of its copies."""
     try:
         copies = control().quarantine.copies(found["id"])
-    except Rejected as error:
-        if error.subject == "quarantine.copies":  # A node of version 0.2 does not know this call.
-            return found
-        raise
+    except NodeTooOld:
+        return found
     if copies is None:
         return found
     intact = found["intact"]
@@ -145,12 +145,11 @@ def release(
 
 
 def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -> None:
-    options: dict[str, Any] = {"again": True} if again else {}  # A node of version 0.2 does not know the argument.
     try:
         if alone:
             done = _readable(control().quarantine.release_alone(id, number, author=author(), again=again))
         else:
-            done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, **options))
+            done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, again=again))
     except Rejected as error:
         if error.code == "quarantine-delivered":
             error.message = error.message.replace("has it: released", "had it handed to Postfix: released")
@@ -205,7 +204,7 @@ def discard(id: tuple[str, ...], yes: bool, **selection: Any) -> None:
 quarantine.add_command(upkeep.settings)
 
 
-def _readable(record: dict[str, Any]) -> dict[str, Any]:
+def _readable(record: Mapping[str, Any]) -> dict[str, Any]:
     """The record with addresses as text; bytes that are not UTF-8 are escaped."""
     made = {name: _address(value) if name != "digest" else value for name, value in record.items()}
     if isinstance(made.get("recipients"), list):

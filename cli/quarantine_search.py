@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import click
 
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli.common import control, pages
-from raftcluster.errors import Rejected
 from raftcluster.mail.text import readable
 
 _CELL_CHARACTERS: Final = 60
@@ -25,9 +25,9 @@ def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, 
     """Return up to `most` of the messages that fit the terms of `Quarantine.search`, with the newest first."""
     try:
         return _search(terms, most)
-    except Rejected as error:
+    except NodeTooOld:
         given = {name: value for name, value in terms.items() if value is not False}
-        if not _is_unknown_call(error) or given.keys() - _RELEASED_TERMS:
+        if given.keys() - _RELEASED_TERMS:
             raise
     listed = list(pages(partial(control().quarantine.list, **given), "messages"))
     return [{**each, "subject": each["reason"]} for each in listed[::-1][:most]]
@@ -37,10 +37,8 @@ def description(ident: str) -> dict[str, Any]:
     """Return what the header of a message says. That is nothing at a node of version 0.2."""
     try:
         found = control().quarantine.describe(ident)
-    except Rejected as error:
-        if _is_unknown_call(error):
-            return {}
-        raise
+    except NodeTooOld:
+        return {}
     return {name: found[name] for name in ("from_header", "subject", "why", "malware")}
 
 
@@ -71,7 +69,7 @@ def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
     cursor = ""
     while True:
         page = control().quarantine.search(cursor, most - len(found) if most else _PAGE, **terms)
-        found += page["messages"]
+        found += map(dict, page["messages"])
         unread += page["unread"]
         cursor = page["next"]
         if not cursor or len(found) == most:
@@ -95,7 +93,3 @@ def _show_progress(text: str) -> None:
 def _cell(text: str) -> output.Harmless:
     shown = readable(text)
     return output.Harmless(shown if len(shown) <= _CELL_CHARACTERS else f"{shown[: _CELL_CHARACTERS - 3]}...")
-
-
-def _is_unknown_call(error: Rejected) -> bool:
-    return error.subject in ("quarantine.search", "quarantine.describe")

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import click
 
 import raftcluster
+from raftcluster.calls.results import (
+    DeskLinkDict,
+    WebTokenDict,
+)
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, Duration, author, control, reason_option
-from raftcluster.errors import Refusal, Rejected
+from raftcluster.errors import Refusal
 from raftcluster.internal.without_mail import without_mail
 
 
@@ -39,29 +41,16 @@ def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
     server = status.get("web")
     if not server:
         raise Refusal("this node has no web server", subject="web", remedy="start it with raftcluster serve --web")
-    if desk is None:  # An older node does not know that argument.
-        issued = control().web_token(metrics=metrics, lifetime=lifetime)
-    else:
-        issued = _with_author(partial(control().web_token, metrics=metrics, lifetime=lifetime, desk=desk))
+    issued = control().web_token(metrics=metrics, lifetime=lifetime, desk=desk, author=author())
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
-    if not metrics and not output.is_json():
+    if not metrics and issued["expires"] is not None and not output.is_json():
         click.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
         click.echo(f"SHA-256 of the certificate: {server['fingerprint']}", err=True)
     if desk is not None and not output.is_json():
         click.echo(_reach(issued), err=True)
 
 
-def _with_author(call: Callable[..., Any]) -> Any:
-    """Make the call in the user's name, or without a name if the node is older than 0.3 and takes none."""
-    try:
-        return call(author=author())
-    except Rejected as error:
-        if "unexpected keyword argument 'author'" not in error.message:
-            raise
-    return call()
-
-
-def _reach(issued: dict[str, Any]) -> str:
+def _reach(issued: WebTokenDict) -> str:
     """Return where a link to the help desk is valid, and how it is ended."""
     if "id" not in issued:
         return (
@@ -77,7 +66,7 @@ def links() -> None:
     output.result(control().desk_links(), _show_links)
 
 
-def _show_links(found: list[dict[str, Any]]) -> None:
+def _show_links(found: list[DeskLinkDict]) -> None:
     rows = [
         [each["id"], each["name"], output.moment(each["issued"]), output.moment(1000 * each["expires"]), each["author"]]
         for each in found
@@ -100,8 +89,8 @@ def revoke() -> None:
 
     It also ends all links to the help desk, at every host. To end a single link, use `web withdraw`.
     """
-    answer = _with_author(control().revoke_web_tokens)
-    withdrawn = 0 if answer is None else answer["links"]  # A node before 0.3 returns nothing.
+    answer: Any = control().revoke_web_tokens(author=author())
+    withdrawn = answer["links"] if answer else 0  # A node before 0.3 returns nothing.
     said = "all web tokens of this node are revoked"
     if withdrawn:
         said += f", and all links to the help desk are withdrawn at every host ({withdrawn})"

@@ -7,7 +7,6 @@ DIR is the host's data directory; docs/python/examples.md has the steps and main
 """
 
 import asyncio
-import hashlib
 import logging
 import multiprocessing
 import os
@@ -61,7 +60,7 @@ async def decide(recipients: Recipients, request: dict[str, str]) -> str:
     # `instance` names the message on this host.
     identity = socket.gethostname(), user, request.get("instance") or os.urandom(16), request.get("recipient")
     try:
-        with raftcluster.once(hashlib.blake2b(repr(identity).encode(), digest_size=16).digest()):
+        with raftcluster.once(repr(identity)):
             await recipients.count.acall(user)
     except RateExceeded as error:
         log.info("%s", error.message)

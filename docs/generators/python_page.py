@@ -239,7 +239,7 @@ INTERNAL = {
     "NodeSettings": "timing bounds outlet nft",
     "Artefact": "file",
     "extension.Call": "api resumption repeatable shortcut check_owner method is_open_to is_read_only takes_deadline "
-    "run_in_loop seconds",
+    "run_in_loop seconds restrict draws_id",
     "extension.Stream": "greeting peer_certificate certificate member ends authenticated handshake take_unread "
     "close_with",
     "extension.NodeContext.local": "begun close",

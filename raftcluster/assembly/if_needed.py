@@ -27,6 +27,7 @@ def has_value(client: Client, key: str, value: Value, node: str | None, *, is_lo
         node: The name of the node whose override is meant; None for the value of the whole cluster.
         is_local: Look among the node's local keys, and not in the cluster.
     """
+    found: Mapping[str, Any] | None
     if is_local:
         found = (
             {"value": client.config.get(key)} if key.startswith("local/") and key in client.config.keys(key) else None
@@ -41,7 +42,8 @@ def has_value(client: Client, key: str, value: Value, node: str | None, *, is_lo
 
 def has_settings(client: Client, wanted: Mapping[str, Value]) -> bool:
     """Return True if `client.greylist.configure(wanted)` would leave the settings as they are."""
-    current, defaults = client.greylist.settings(consistency="linearizable"), Settings().values()
+    current = dict(client.greylist.settings(consistency="linearizable"))
+    defaults = Settings().values()
 
     def holds(name: str, value: Value) -> bool:
         value = defaults.get(name) if value is None else to_stored(name, value)
@@ -73,7 +75,9 @@ def listed_patterns(client: Client, effect: str, kind: str, patterns: Sequence[s
     return list(dict(_entries(client, effect, kind, patterns)))
 
 
-def _entries(client: Client, effect: str, kind: str, patterns: Sequence[str]) -> Iterator[tuple[str, dict[str, Any]]]:
+def _entries(
+    client: Client, effect: str, kind: str, patterns: Sequence[str]
+) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """The entries in force that have one of the patterns, each with that pattern as it was given."""
     given = {to_ascii(to_pattern(kind, each)): each for each in patterns}
     page = client.greylist.lists.show(consistency="linearizable")

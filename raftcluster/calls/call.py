@@ -13,6 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.internal.request_ids import is_drawing
 
 Run = Callable[..., Any]
 Right = Literal["read", "change"]
@@ -89,6 +90,11 @@ class Call:
 
     For a stream it returns an `AsyncIteration`.
     """
+    restrict: Callable[[dict[str, Value], Callable[[Value], Value]], dict[str, Value]] | None = None
+    """Returns the arguments as they count for another user than the node's own and root, or refuses them.
+
+    It also gets the function that turns an author whom that user names into the one that is recorded.
+    """
 
     def __post_init__(self) -> None:
         if self.right not in (None, *get_args(Right)):
@@ -121,6 +127,11 @@ class Call:
     def is_read_only(self) -> bool:
         """True if the call is known to change nothing."""
         return "consistency" in self._defaults
+
+    @property
+    def draws_id(self) -> bool:
+        """True if it uses up an id of a `once` block. A call of a program's extension does, as it may be a change."""
+        return self.api is None or self.name == "propose" or is_drawing(self.api)
 
     @property
     def takes_deadline(self) -> bool:

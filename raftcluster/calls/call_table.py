@@ -6,37 +6,57 @@ A feature has one table, in its module `remote`. A line there adds a call to the
 
     class RemoteConfig(ApiPart):
         get, aget = CALLS.call("config.get", Config.get, right="change")    # like the node's method
-        log, alog = CALLS.listed("config.log", Config.log)                  # a long result, sent item by item
-        watch, awatch = CALLS.stream("config.watch", Config.watch)          # an iterator
+        log, alog = CALLS.listed("config.log", Config.log, returns=...)     # a long result, sent item by item
+        watch, awatch = CALLS.stream("config.watch", Config.watch, ...)     # an iterator
 
         @CALLS.declared("config.verify")                                    # without importing the node's method
-        def verify(self) -> Value: ...
+        def verify(self) -> ProofDict: ...
 
 The call's owner executes it: the node for the calls of the core, and otherwise the extension that has the table. The
 owner's method of that name is used, unless the line gives a function `run(owner, **arguments)`. Arguments and results
-are plain values, so records arrive as dicts.
+are plain values, so records arrive as dicts. `returns=` gives their `TypedDict`, and a test compares it with
+the record.
 """
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from functools import update_wrapper, wraps
+from typing import Any, Concatenate, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
 
 from raftcluster.calls.call import Call, Resumption, Right, Run
-from raftcluster.calls.remote_stream import StreamClient
+from raftcluster.calls.remote_stream import RemoteIteration, StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.aio import AsyncIteration, Iteration
+from raftcluster.internal.aio import AsyncIteration, Iteration, twin
+from raftcluster.internal.call_threads import in_thread
+from raftcluster.internal.request_ids import draws_one_id, is_drawing
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Method = Callable[Concatenate[Any, P], Value]
-AsyncMethod = Callable[Concatenate[Any, P], Coroutine[Any, Any, Value]]
-StreamMethod = Callable[Concatenate[Any, P], Iteration[Value]]
-AsyncStreamMethod = Callable[Concatenate[Any, P], AsyncIteration[Value]]
+F = TypeVar("F", bound=Callable[..., Any])
+Api = Callable[Concatenate[Any, P], T]
+Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
+"""A method of a client, and its twin for asyncio."""
+
+
+class Returns(Generic[T]):
+    """Names the type of a result for type checkers, as in `Returns[list[MemberDict]]`."""
+
+
+class CallFields(TypedDict, total=False):
+    """What a line of a table may say about its call. All but `prepare` are fields of `Call`."""
+
+    workers: bool
+    right: Right | None
+    redact: Run
+    restrict: Run
+    repeatable: bool
+    resumption: Resumption
+    run_in_loop: Run
+    prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
+    """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
 
 
 class ApiPart:
@@ -44,6 +64,10 @@ class ApiPart:
 
     def __init__(self, client: StreamClient) -> None:
         self._client = client
+
+    def _prepares_slowly(self) -> bool:
+        """Return True if the `prepare` of a call may wait, and so must not run in an event loop."""
+        return True
 
 
 class CallTable:
@@ -62,101 +86,77 @@ class CallTable:
         self._calls[call.name] = call
         return call
 
+    @overload
     def call(
         self,
         name: str,
-        api: Callable[Concatenate[Any, P], object],
+        api: Api[P, object],
         run: Run | None = None,
         *,
-        workers: bool = True,
-        right: Right | None = None,
-        redact: Callable[[Any], Any] | None = None,
-        repeatable: bool = True,
-        run_in_loop: Run | None = None,
-        prepare: Callable[[Any, dict[str, Any]], dict[str, Value]] | None = None,
-    ) -> tuple[Method[P], AsyncMethod[P]]:
+        returns: type[Returns[T]],
+        **fields: Unpack[CallFields],
+    ) -> Methods[P, T]: ...
+    @overload
+    def call(
+        self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]
+    ) -> Methods[P, T]: ...
+    def call(
+        self,
+        name: str,
+        api: Api[P, object],
+        run: Run | None = None,
+        *,
+        returns: Any = None,
+        **fields: Unpack[CallFields],
+    ) -> Methods[P, Any]:
         """Add a call. Return a method with the parameters and the docstring of `api`, and its twin for asyncio.
 
-        `prepare(part, arguments)` converts the arguments to plain values in the client. It may wait.
+        `returns` is needed if the result of `api` has records, which arrive as dicts.
         """
-        self.add(
-            Call(
-                name,
-                api=api,
-                run=run,
-                run_in_loop=run_in_loop,
-                workers=workers,
-                right=right,
-                redact=redact,
-                repeatable=repeatable,
-            )
-        )
+        prepare = fields.get("prepare")
+        self._add(name, api, run, fields)
         by_name = _binder(api)
 
-        @wraps(api)
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
             if prepare is not None:
                 given = prepare(self, given)
             return _client(self).call(name, **given)
 
-        @wraps(api)
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
             if prepare is not None:
-                given = await asyncio.to_thread(prepare, self, given)
+                given = await in_thread(prepare, self, given) if self._prepares_slowly() else prepare(self, given)
             return await _client(self).acall(name, **given)
 
-        return method, amethod
+        return _like(api, method, returns), _like(api, amethod, returns)
 
     def listed(
         self,
         name: str,
-        api: Callable[Concatenate[Any, P], object],
+        api: Api[P, object],
         run: Run | None = None,
         *,
-        workers: bool = True,
-        right: Right | None = None,
+        returns: type[Returns[T]],
         to_result: Callable[[Sequence[Value]], Value] = list,
-    ) -> tuple[Method[P], AsyncMethod[P]]:
+        **fields: Unpack[CallFields],
+    ) -> Methods[P, T]:
         """Do as `call` does, for a result that may be larger than a frame. `to_result` assembles its items."""
-        self.add(Call(name, api=api, run=run, workers=workers, right=right, is_stream=True))
+        call = self._add(name, api, run, {**fields, "is_stream": True})
         by_name = _binder(api)
 
-        @wraps(api)
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
-            return to_result(list(_client(self).stream(name, **by_name(arguments, more))))
+            with RemoteIteration(listing(_client(self), call, by_name(arguments, more))) as items:
+                return to_result(list(items))
 
-        @wraps(api)
-        async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
-            return await asyncio.to_thread(method, self, *arguments, **more)
-
-        return method, amethod
+        blocking = _like(api, method, returns)
+        return blocking, twin(blocking)
 
     def stream(
-        self,
-        name: str,
-        api: Callable[Concatenate[Any, P], object],
-        run: Run | None = None,
-        *,
-        workers: bool = True,
-        right: Right | None = None,
-        resumption: Resumption | None = None,
-        run_in_loop: Run | None = None,
-    ) -> tuple[StreamMethod[P], AsyncStreamMethod[P]]:
+        self, name: str, api: Api[P, object], *, yields: type[Returns[T]], **fields: Unpack[CallFields]
+    ) -> tuple[Api[P, Iteration[T]], Api[P, AsyncIteration[T]]]:
         """Do as `call` does, for methods that iterate over the node's items. Closing the iterator ends the stream."""
-        self.add(
-            Call(
-                name,
-                api=api,
-                run=run,
-                run_in_loop=run_in_loop,
-                workers=workers,
-                right=right,
-                is_stream=True,
-                resumption=resumption,
-            )
-        )
+        self._add(name, api, None, {**fields, "is_stream": True})
         by_name = _binder(api)
 
         @wraps(api)
@@ -169,6 +169,11 @@ class CallTable:
 
         return method, amethod
 
+    def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> Call:
+        return self.add(
+            Call(name, api=api, run=run, **{key: value for key, value in fields.items() if key != "prepare"})
+        )
+
     def declared(
         self, name: str, run: Run | None = None, *, workers: bool = False, right: Right | None = None
     ) -> Callable[[Callable[Concatenate[Any, P], T]], Callable[Concatenate[Any, P], T]]:
@@ -179,6 +184,15 @@ class CallTable:
             return method
 
         return decorate
+
+
+def _like(api: Run, method: F, returns: Any) -> F:
+    """Return a client's method with the name, docstring and parameters of `api`, and with its place in `once`."""
+    like = update_wrapper(draws_one_id(method) if is_drawing(api) else method, api)
+    if returns is not None:
+        (result,) = get_args(returns)
+        like.__annotations__ = {**api.__annotations__, "return": result}
+    return cast(F, like)
 
 
 def _client(owner: Any) -> StreamClient:

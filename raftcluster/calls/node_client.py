@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
@@ -10,11 +11,13 @@ from typing import Final, Protocol
 from raftcluster.calls.call import Call
 from raftcluster.calls.node_connection import NodeConnection, OutgoingCall
 from raftcluster.calls.protocol import ERROR
+from raftcluster.calls.releases import RESTART_NODE, NodeTooOld
+from raftcluster.calls.socket_path import lasting_path
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.call_slots import CallSlots
 from raftcluster.internal.machine_parts import by_code
-from raftcluster.internal.read_slots import ReadSlots
 from raftcluster.internal.request_ids import ID_BYTES, check_request_id, request_id
 
 ANSWER_SECONDS: Final = 120.0
@@ -40,10 +43,11 @@ class NodeClient(ABC):
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
         """`timeout` is for calls without a deadline; with None the call's default applies."""
         self.path = os.fspath(path)
+        self._socket_path = lasting_path(path)
         self.timeout = timeout
         self._calls: dict[str, Call] = {}
         self._errors: dict[str, type[Rejected]] = {}
-        self._read_slots = ReadSlots()
+        self._call_slots = CallSlots()
 
     def know(self, *tables: KnownCalls) -> None:
         """Use the deadlines and the errors of these calls. Any other call can be made, too, with the usual ones."""
@@ -83,8 +87,9 @@ class NodeClient(ABC):
         outgoing = self.outgoing(method, arguments, id)
         if outgoing.call.run_in_loop is None:
             return await self._await_result(outgoing)
-        async with self._read_slots.take(is_local=arguments.get("consistency") == "local", deadline=outgoing.seconds):
-            return await self._await_result(outgoing)
+        is_local = arguments.get("consistency") == "local"
+        async with self._call_slots.take(is_local=is_local, deadline=outgoing.seconds) as left:
+            return await self._await_result(outgoing if left == outgoing.seconds else outgoing._replace(seconds=left))
 
     async def _await_result(self, outgoing: OutgoingCall) -> Value:
         connection = self.connection()
@@ -113,8 +118,9 @@ class NodeClient(ABC):
 
     def error(self, connection: NodeConnection, method: str, error: RaftclusterError) -> RaftclusterError:
         """Return the node's error as an instance of its own class."""
-        if type(error) is Rejected and error.subject == method and connection.is_older:
-            error.remedy = "restart the node: it runs an older version than this process"
+        if type(error) is Rejected and error.code == Rejected.code and error.subject == method and connection.is_older:
+            # The two builds of 0.1 and release 0.2 cannot all be told apart by their facts.
+            return NodeTooOld(error.message, subject=method, remedy=RESTART_NODE)
         return by_code(error, self._errors)
 
     def outgoing(self, method: str, arguments: dict[str, Value], id: bytes | None) -> OutgoingCall:
@@ -123,13 +129,13 @@ class NodeClient(ABC):
             given: object = id  # A bytearray or a memoryview arrives in the node as bytes, so it will do, too.
             check_request_id(bytes(given) if isinstance(given, bytearray | memoryview) else given)
         call = self._calls.get(method) or Call(method)
+        ident = request_id(id) if call.draws_id else id
         given = arguments.get("deadline") if call.repeatable else None
-        if not isinstance(given, int | float | None):
+        if not isinstance(given, int | float | None) or math.isnan(given or 0):
             raise invalid("deadline", given, "give seconds")
         deadline = given if given is not None or self.timeout is not None else call.seconds
         if deadline is not None and call.takes_deadline:
             arguments = {**arguments, "deadline": deadline * NODE_SHARE}
         seconds = self.timeout if deadline is None else deadline
         wait = ANSWER_SECONDS if seconds is None else seconds
-        ident = id if call.is_read_only else request_id(id)  # A retry within `once` may read more often, or less.
         return OutgoingCall(call, arguments, ident or os.urandom(ID_BYTES), wait, self.patience(seconds))

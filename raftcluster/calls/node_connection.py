@@ -15,17 +15,17 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from contextvars import Context
 from itertools import count
-from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from raftcluster.calls import absent_node, control_protocol_0_1
 from raftcluster.calls.call import Call
+from raftcluster.calls.connection_loop import loop_for_connection
 from raftcluster.calls.protocol import (
     CANCEL,
     ERROR,
     ITEM,
-    MINOR,
     OPENING,
     VERSION,
     FrameReader,
@@ -34,7 +34,8 @@ from raftcluster.calls.protocol import (
     packed_request,
     revive,
 )
-from raftcluster.codec import Value
+from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
+from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import (
     FrameError,
     MissingPrivilege,
@@ -45,13 +46,16 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Followers, LoopThread, Mailbox, Receiver, release_in_forks
+from raftcluster.internal.aio import Followers, Mailbox, Receiver, release_in_forks
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.flags import Flag
 from raftcluster.internal.wakes import TaskWake
 
 log = logging.getLogger("raftcluster.workers")
 
 SWEEP_SECONDS: Final = 0.02
+GRACE_SECONDS: Final = 1.0
+"""A caller gives up this long after its deadline if the connection's thread is held up, as by a callback."""
 RECONNECT_SECONDS: Final = (0.02, 1.0)
 """The first pause between two attempts, and the longest."""
 
@@ -75,7 +79,7 @@ class OutgoingCall(NamedTuple):
     id: bytes | None
     """The request id."""
     seconds: float
-    """Its deadline, from now."""
+    """Its deadline, from now. A stream has this long for each item."""
     patience: float
     """The time for which it waits for a node that is down."""
 
@@ -83,7 +87,7 @@ class OutgoingCall(NamedTuple):
 class _PendingCall:
     """A call without an answer."""
 
-    __slots__ = ("call", "deadline", "is_sent", "number", "on_answer", "packed", "patience", "since")
+    __slots__ = ("call", "deadline", "is_sent", "number", "on_answer", "packed", "patience", "seconds", "since")
 
     def __init__(self, number: int, outgoing: OutgoingCall, packed: bytes, on_answer: OnAnswer, now: float) -> None:
         self.number = number
@@ -91,6 +95,7 @@ class _PendingCall:
         self.packed = packed
         self.on_answer = on_answer
         self.since = now
+        self.seconds = outgoing.seconds
         self.deadline = now + outgoing.seconds
         self.patience = outgoing.patience
         self.is_sent = False
@@ -108,23 +113,25 @@ class NodeConnection:
         self.closed = False
         self._results: dict[asyncio.AbstractEventLoop, list[_Result]] = {}
         """Results for the event loops of callers, which are woken once for all of them."""
-        self._has_facts = threading.Event()
+        self._has_facts = Flag()
         self._tasks_without_facts = Followers()
         self._numbers = count(1)
         self._pending: dict[int, _PendingCall] = {}
         self._out: list[bytes] = []
         self._transport: asyncio.Transport | None = None
+        self._minor = 0
+        """The number of the node's release: see `releases`."""
         self._is_0_1 = False
         """The node runs the earliest build of 0.1: see `control_protocol_0_1`."""
         self._failure: RaftclusterError | None = None
         """The reason why there is no connection."""
         self._closing = threading.Lock()
         """Held while a call is put into the mailbox, so that `close` fails every call that is in it."""
-        self._thread = LoopThread("raftcluster-worker")
+        self._thread = loop_for_connection()
         self._clock = time.monotonic
         self._down_since = self._clock()
         self._mailbox = Mailbox(self._thread.loop, self._take, self._write)
-        self._thread.run(self._start())
+        self._thread.loop.call_soon_threadsafe(self._start, context=Context())  # Callbacks are outside of `once`.
 
     def send(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> int:
         """Make a call, and return its number. `on_answer` gets the answer. Raises `FrameError` or `Unavailable`."""
@@ -143,9 +150,25 @@ class NodeConnection:
     def wait(self, outgoing: OutgoingCall) -> tuple[int, Value]:
         """Make a call and wait for the answer: its kind and value. Raises as `send` and `check_may_wait` do."""
         self.check_may_wait()
-        box: SimpleQueue[tuple[int, Value]] = SimpleQueue()
-        self.send(outgoing, lambda kind, value: box.put((kind, value)))
-        return box.get()
+        answers: list[tuple[int, Value]] = []
+        waiting = threading.Lock()  # gevent may have replaced this class since the import.
+        waiting.acquire()
+
+        def on_answer(kind: int, value: Value) -> None:
+            answers.append((kind, value))
+            if len(answers) == 1:
+                waiting.release()
+
+        self.send(outgoing, on_answer)
+        if waiting.acquire(True, min(max(0.0, outgoing.seconds) + GRACE_SECONDS, threading.TIMEOUT_MAX / 2)):
+            return answers[0]
+        return ERROR, self.overdue_error(outgoing.call)
+
+    def overdue_error(self, call: Call) -> RaftclusterError:
+        """Return the error for a call that the connection's thread has not even timed out."""
+        kind = Unavailable if call.is_read_only else OutcomeUnknown
+        remedy = "a callback on the connection's thread must not block"
+        return kind(f"{call.name}: no answer came in time", subject=self.path, remedy=remedy)
 
     async def await_(self, outgoing: OutgoingCall) -> tuple[int, Value]:
         """Do as `wait` does, from asyncio."""
@@ -200,7 +223,7 @@ class NodeConnection:
     @property
     def is_older(self) -> bool:
         """True if the node's version is older than this process's."""
-        return self._is_0_1 or (self.about or {}).get("minor", 0) < MINOR
+        return self._minor < MINOR
 
     def close(self) -> None:
         """Disconnect, so that pending calls fail. Calling it again does nothing."""
@@ -221,7 +244,7 @@ class NodeConnection:
 
     # ---- The connection's thread
 
-    async def _start(self) -> None:
+    def _start(self) -> None:
         loop = asyncio.get_running_loop()
         self._has_pending = asyncio.Event()
         self._tasks = [loop.create_task(self._connect()), loop.create_task(self._sweep())]
@@ -246,10 +269,23 @@ class NodeConnection:
         self._has_pending.set()
         self._pending[first.number] = first
         if self._transport is not None:
-            first.is_sent = True
-            self._out.append(first.packed)
+            self._send(first)
         elif not self.reconnects and self._failure is not None:
             self._fail_all("")
+
+    def _send(self, pending: _PendingCall) -> None:
+        """Add a call to the next write, in the form that the node's release takes."""
+        packed = pending.packed
+        if self._minor < MINOR and pending.call.shortcut is None:
+            number, name, arguments, ident = unpack(packed, limit_bytes=len(packed))
+            try:
+                packed = pack([number, name, for_older_node(self._minor, name, arguments), ident])
+            except NodeTooOld as error:
+                self._answer(pending, ERROR, error)
+                self._wake_loops()
+                return
+        pending.is_sent = True
+        self._out.append(packed)
 
     def _write(self) -> None:
         out = self._out
@@ -290,10 +326,17 @@ class NodeConnection:
             now = self._clock()
             for each in list(self._pending.values()):
                 if now >= each.deadline:
-                    self._answer(each, ERROR, self._error(each, "no answer came in time"))
+                    self._answer(each, ERROR, self._time_out(each))
                 elif self._transport is None and now >= max(each.since, self._down_since) + each.patience:
                     self._answer(each, ERROR, self._error(each, "the node is down"))
             self._wake_loops()
+
+    def _time_out(self, pending: _PendingCall) -> RaftclusterError:
+        """Return the error for a call whose deadline has passed. Unlike `Disconnected`, it ends a stream for good."""
+        error = self._error(pending, "no answer came in time")
+        if pending.call.is_stream and isinstance(error, Disconnected):
+            return Unavailable(error.message, subject=self.path, remedy="ask again")
+        return error
 
     def _can_expire(self, pending: _PendingCall) -> bool:
         return pending.deadline < math.inf or (self._transport is None and pending.patience < math.inf)
@@ -312,7 +355,9 @@ class NodeConnection:
         return self._failure or _not_running(self.path, is_worker=self.reconnects)
 
     def _answer(self, pending: _PendingCall, kind: int, value: Value) -> None:
-        if kind != ITEM:
+        if kind == ITEM:
+            pending.deadline = self._clock() + pending.seconds
+        else:
             self._pending.pop(pending.number, None)
         try:
             pending.on_answer(kind, value)
@@ -385,6 +430,7 @@ class NodeConnection:
             self._failure = Rejected(text, subject=self.path, remedy="restart this process")
             transport.abort()
             return
+        self._minor = about["minor"] if type(about.get("minor")) is int else 0
         self.about = about
         self._has_facts.set()
         self._tasks_without_facts.signal()
@@ -394,9 +440,8 @@ class NodeConnection:
     def _use(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._failure = None
-        for each in self._pending.values():
-            each.is_sent = True
-            self._out.append(each.packed)
+        for each in list(self._pending.values()):
+            self._send(each)
         self._write()
 
 

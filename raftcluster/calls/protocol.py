@@ -11,6 +11,9 @@ share a frame.
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
 
+A text with surrogates, such as an 8-bit address, is no valid msgpack. Arguments that have one are sent as the bytes of
+`codec.pack_with_surrogates`. A client that has done so may get values in that form, with WRAPPED added to their kind.
+
 The client chooses the numbers, from 1 on, each once per connection. Answers come in any order. The client's first frame
 has no messages; the control socket answers it with the node's facts, which the worker socket sends unasked.
 """
@@ -18,7 +21,7 @@ has no messages; the control socket answers it with the node's facts, which the 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
@@ -32,10 +35,9 @@ WORKER_MESSAGES: Final = 1_024
 
 
 VERSION: Final = 2
-MINOR: Final = 2
-"""This rises with new calls, so that a client can tell that a node is too old for one."""
 LENGTH_BYTES: Final = 4
 VALUE, ERROR, ITEM, END = range(4)
+WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
 ERRORS: Final = {
@@ -129,17 +131,29 @@ def packed_request(
 
     Raises `FrameError` if the message is too large or no plain value.
     """
-    packed = _packed([number, method, arguments, ident], frame_bytes)
+    try:
+        packed = _packed([number, method, arguments, ident], frame_bytes)
+    except _HasSurrogates:
+        wrapped = _packed(arguments, frame_bytes, codec.pack_with_surrogates)
+        return _packed([number, method, wrapped, ident], frame_bytes)
     # The node would close the connection, with the calls of all threads.
     if not is_plain and not codec.is_readable(codec.join([packed])):
         raise FrameError(f"an argument of {method} is no plain value", subject="frame", remedy=codec.PLAIN)
     return packed
 
 
-def packed_answer(number: int, kind: int, value: Value, frame_bytes: int = limits.WORKER_FRAME_BYTES) -> bytes:
+def packed_answer(
+    number: int, kind: int, value: Value, frame_bytes: int = limits.WORKER_FRAME_BYTES, *, may_wrap: bool = False
+) -> bytes:
     """Return a node's message. If that is too large or no plain value, return an ERROR instead."""
     try:
-        return _packed([number, kind, value], frame_bytes)
+        try:
+            return _packed([number, kind, value], frame_bytes)
+        except _HasSurrogates:
+            if not may_wrap:
+                raise
+            wrapped = _packed(value, frame_bytes, codec.pack_with_surrogates)
+            return _packed([number, kind + WRAPPED, wrapped], frame_bytes)
     except FrameError as error:
         return codec.pack([number, ERROR, describe(error)])
 
@@ -169,12 +183,20 @@ def answer(message: Value) -> tuple[int, int, Value]:
         number, kind, value = message
         if type(number) is int and type(kind) is int and VALUE <= kind <= END:
             return number, kind, value
+        if type(number) is int and type(kind) is int and VALUE <= kind - WRAPPED <= END and type(value) is bytes:
+            return number, kind - WRAPPED, codec.unpack_with_surrogates(value)
     raise FrameError("a malformed message", subject="frame")
 
 
-def _packed(message: list[Value], frame_bytes: int = limits.WORKER_FRAME_BYTES) -> bytes:
+class _HasSurrogates(FrameError):
+    """A value cannot be packed in the usual way."""
+
+
+def _packed(message: Value, frame_bytes: int, pack: Callable[[Value], bytes] = codec.pack) -> bytes:
     try:
-        packed = codec.pack(message)
+        packed = pack(message)
+    except UnicodeEncodeError as error:
+        raise _HasSurrogates(f"not serializable: {error}", subject="frame", remedy="use plain values") from error
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise FrameError(f"not serializable: {error}", subject="frame", remedy="use plain values") from error
     if len(packed) > frame_bytes - 16:

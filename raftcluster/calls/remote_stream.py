@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from raftcluster.calls.call import Call
-from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
 from raftcluster.calls.node_connection import Disconnected, NodeConnection, OutgoingCall
 from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
@@ -45,7 +45,10 @@ class RemoteCursor:
         call: Call,
         arguments: dict[str, Value],
         origin: Origin | None = None,
+        item_seconds: float = math.inf,
     ) -> None:
+        """`item_seconds` is the longest wait for each item, and for the end."""
+        self._item_seconds = item_seconds
         self.on_item: Callable[[], None] = lambda: None
         """This is called on the connection's thread when there is something to take."""
         self._client = client
@@ -136,7 +139,7 @@ class RemoteCursor:
 
     def _request(self, patience: float) -> None:
         assert self._connection is not None
-        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, patience)
+        outgoing = OutgoingCall(self._call, self._arguments, None, self._item_seconds, patience)
         self._number = self._connection.send(outgoing, self._on_answer)
 
     def _on_answer(self, kind: int, value: Value) -> None:
@@ -237,6 +240,12 @@ class StreamClient(NodeClient):
 
     def _cursor(self, method: str, arguments: dict[str, Value]) -> RemoteCursor:
         return RemoteCursor(self, self._calls.get(method) or Call(method, is_stream=True), arguments)
+
+
+def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> RemoteCursor:
+    """Return the cursor of a stream that is only a long result, and so has the time limit of a call."""
+    seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
+    return RemoteCursor(client, call, arguments, item_seconds=seconds)
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:

@@ -23,6 +23,7 @@ from raftcluster.config.machine import (
     ChangePage,
     ConfigVersion,
     Schema,
+    malformed,
     read_changes,
     read_entry,
     read_history,
@@ -57,6 +58,7 @@ from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.machine import ReadTables
 
 
@@ -96,6 +98,7 @@ class Config:
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
 
+    @draws_one_id
     def set(
         self,
         key: str,
@@ -132,6 +135,7 @@ class Config:
 
     aset = twin(set)  # noqa: A003
 
+    @draws_one_id
     def delete(
         self,
         key: str,
@@ -159,6 +163,7 @@ class Config:
 
     adelete = twin(delete)
 
+    @draws_one_id
     def transact(
         self,
         conditions: Sequence[Sequence[Value]],
@@ -190,7 +195,7 @@ class Config:
         started = time.monotonic()
         wanted, packed = _checked(changes)
         if deadline is None:
-            deadline = core_limits.CALL_SECONDS + sum(map(len, packed.values())) / limits.CONFIG_PART_BYTES
+            deadline = default_deadline(sum(map(len, packed.values())))
         end = started + deadline
         compared = self._compared(conditions)
         check_note(author, reason)
@@ -236,8 +241,9 @@ class Config:
     def register(self, prefix: str, model: type, *, version: int = 1, deadline: float = 10.0) -> int:
         """Give the keys below a prefix a type, whose fields they are.
 
-        From then on, all nodes reject values that the type does not accept. Rules between fields are checked only by
-        the processes that have registered the type, and only for their own changes.
+        From then on, all nodes check the kinds, ranges, lengths and patterns of the values. Validators, and texts that
+        are parsed, such as dates, are checked only by the processes that have registered the type, and only for their
+        own changes. A warning in the log names the fields with such texts.
 
         Args:
             prefix: The part of the keys before their last `/`.
@@ -380,6 +386,7 @@ class Config:
 
     adiff = twin(diff)
 
+    @draws_one_id
     def rollback(
         self,
         revision: int,
@@ -400,10 +407,14 @@ class Config:
             RevisionMismatch: One of the keys was changed meanwhile. Nothing is put back then.
             Forgotten: One of the former versions is no longer kept.
         """
-        differences = self.diff(revision, None, prefix)
-        if not differences:
-            return 0
-        return self.transact(*history.reversal(differences), reason=reason, author=author, deadline=deadline)
+        conditions, changes = history.reversal(self.diff(revision, None, prefix))
+        # Even an empty change is sent. It may repeat one under `once`, and only the log knows that one's result.
+        try:
+            return self.transact(conditions, changes, reason=reason, author=author, deadline=deadline)
+        except Rejected as error:
+            if error.message == malformed().message:
+                return 0
+            raise
 
     arollback = twin(rollback)
 
@@ -554,6 +565,11 @@ class Config:
             return page
 
         return StreamCursor(self._host, NAME, begin, confirm, read)
+
+
+def default_deadline(size: int) -> float:
+    """Return the seconds for a change whose values have this many bytes."""
+    return core_limits.CALL_SECONDS + size / limits.CONFIG_PART_BYTES
 
 
 def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dict[int, bytes]]:

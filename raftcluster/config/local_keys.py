@@ -78,7 +78,7 @@ class LocalConfig:
 
     def keys(self, prefix: str = "local/") -> list[str]:
         """The keys that are set here and begin with `prefix`, in order."""
-        return [key.decode() for key in self._rows.keys(prefix.encode())]
+        return [key.decode() for key in self._rows.keys(prefix.encode("utf-8", "replace"))]
 
     def values(self, prefix: str) -> dict[str, Value]:
         """The values below `prefix` by key. The storage is not created for it."""

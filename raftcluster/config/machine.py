@@ -184,7 +184,7 @@ class ConfigMachine(GatedMachine):
             case ["report", str(node_id), str(node), int(revision), str(problem)]:
                 return _report(tables, node_id, [node, revision, problem, time])
             case _:
-                raise _malformed()
+                raise malformed()
 
     def tick(self, tables: Tables, time: int) -> None:
         """Remove expired uploads."""
@@ -414,7 +414,7 @@ def _transact(
 ) -> int:
     check_note(author, reason)
     if type(node) is not str or len(node) > core_limits.NAME_BYTES or not changes:
-        raise _malformed()
+        raise malformed()
     if max(len(conditions), len(changes)) > limits.TRANSACTION_KEYS:
         raise Rejected(f"more than {limits.TRANSACTION_KEYS} keys in a transaction", subject=NAME)
     for condition in conditions:
@@ -440,7 +440,7 @@ def _transact(
                 kind = DELETED
                 content = None
             case _:
-                raise _malformed()
+                raise malformed()
         if kind != DELETED and (schema := read_schema(tables, key)) is not None:
             value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
             check_setting(schema.document, schema.prefix, shared_key(key), value, validation)
@@ -488,7 +488,7 @@ def _check_condition(tables: ReadTables, condition: Value) -> None:
             if entry is None or canonical(entry.value) != canonical(expected):
                 raise RevisionMismatch(f"{key} has not the expected value", subject=key)
         case _:
-            raise _malformed()
+            raise malformed()
 
 
 def _check_change(tables: ReadTables, key: Value, changed: dict[str, list[Value]]) -> None:
@@ -561,7 +561,7 @@ def digest_of(row: bytes) -> bytes:
 def _register(tables: Tables, prefix: Value, version: Value, document: Value) -> int:
     check_key(prefix)
     if shared_key(prefix) != prefix or type(version) is not int or not 0 < version < 2**31:
-        raise _malformed()
+        raise malformed()
     pack_value(document, limits.CONFIG_INLINE_BYTES)
     check_document(document)
     known = read_schema(tables, prefix)
@@ -610,14 +610,15 @@ def _report(tables: Tables, node_id: str, row: list[Value]) -> None:
     check_note(row[0], row[2])
     good = 0 < len(node_id) <= core_limits.NAME_BYTES and node_id.isascii()
     if not good or type(row[1]) is not int or not 0 <= row[1] <= read_revision(tables):
-        raise _malformed()
+        raise malformed()
     known = read_reports(tables)
     if len(known) >= CONFIG_REPORTS and all(each.node_id != node_id for each in known):
         tables.delete(REPORTS, min(known, key=lambda each: each.time).node_id.encode())
     tables.put(REPORTS, node_id.encode(), codec.pack(row))
 
 
-def _malformed() -> Rejected:
+def malformed() -> Rejected:
+    """Return the rejection of a command that has the wrong form, as a transaction without changes does."""
     return Rejected("malformed or unknown configuration command", subject=NAME)
 
 

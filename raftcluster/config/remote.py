@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.calls.call import Call, Resumption
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.items import Items
-from raftcluster.codec import Value
-from raftcluster.config.api import Config
+from raftcluster.calls.node_client import NODE_SHARE
+from raftcluster.calls.results import (
+    ApplyReportDict,
+    ConfigVersionDict,
+    DifferenceDict,
+    ProofDict,
+    SchemaDict,
+)
+from raftcluster.codec import Value, pack
+from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions, read_changed
 from raftcluster.config.rules import KINDS, check_prefix, override
 from raftcluster.config.typed_settings import read_values, register_schema
+from raftcluster.errors import MissingPrivilege
 
 CALLS: Final = CallTable(KINDS)
 
@@ -31,11 +41,24 @@ CALLS.add(Call("config.values", api=Config.load, run=read_values))
 CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
 
 
+_OWNERS_KEYS: Final = ("local/raftcluster/", "local/maillog/")
+"""The node's own settings name files and receivers, so only its user and root may change them."""
+
+
+def _own_keys_only(arguments: dict[str, Value], _: object) -> dict[str, Value]:
+    key = arguments.get("key")
+    if isinstance(key, str) and key.startswith(_OWNERS_KEYS):
+        raise MissingPrivilege(
+            f"only root and the node's user may change {key}", subject=key, remedy="run it with sudo"
+        )
+    return arguments
+
+
 class RemoteLocal(ApiPart):
     """`Config.local` in another process: the node's own keys."""
 
-    set, aset = CALLS.call("config.local.set", LocalConfig.set)
-    delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete)
+    set, aset = CALLS.call("config.local.set", LocalConfig.set, restrict=_own_keys_only)
+    delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete, restrict=_own_keys_only)
     get, aget = CALLS.call("config.local.get", LocalConfig.get, right="change")
     keys, akeys = CALLS.call("config.local.keys", LocalConfig.keys, right="change")
 
@@ -44,22 +67,26 @@ def _by_key(entries: Sequence[Value]) -> Value:
     return {each["key"]: each for each in entries}
 
 
-def _type_checked(config: RemoteConfig, arguments: dict[str, Any]) -> dict[str, Value]:
-    """The arguments of `set`, `delete` or `transact`, if the types of this process accept them."""
-    if "changes" in arguments:
-        config.check_types(arguments["changes"])
-    else:
-        key = arguments["key"] if arguments.get("node") is None else override(arguments["node"], arguments["key"])
-        config.check_types([["set", key, arguments["value"]] if "value" in arguments else ["delete", key]])
-    return arguments
-
-
 class RemoteConfig(ApiPart):
     """`Node.config` in another process."""
 
+    def _type_checked(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        """Return the arguments of `set`, `delete` or `transact` with a deadline, if their types accept them."""
+        if "changes" in arguments:
+            self.check_types(arguments["changes"])
+        else:
+            key = arguments["key"] if arguments.get("node") is None else override(arguments["node"], arguments["key"])
+            self.check_types([["set", key, arguments["value"]] if "value" in arguments else ["delete", key]])
+        if arguments.get("deadline") is None and self._client.timeout is None:
+            with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
+                return {**arguments, "deadline": default_deadline(len(pack(arguments))) / NODE_SHARE}
+        return arguments
+
     get, aget = CALLS.call("config.get", Config.get, right="change")
-    effective, aeffective = CALLS.call("config.effective", Config.effective, right="change")
-    entry, aentry = CALLS.call("config.entry", Config.entry, right="change")
+    effective, aeffective = CALLS.call(
+        "config.effective", Config.effective, returns=Returns[ConfigVersionDict | None], right="change"
+    )
+    entry, aentry = CALLS.call("config.entry", Config.entry, returns=Returns[ConfigVersionDict | None], right="change")
     keys, akeys = CALLS.call("config.keys", Config.keys, right="change")
     revision, arevision = CALLS.call(
         "config.revision",
@@ -72,22 +99,28 @@ class RemoteConfig(ApiPart):
     transact, atransact = CALLS.call("config.transact", Config.transact, prepare=_type_checked, right="change")
     rollback, arollback = CALLS.call("config.rollback", Config.rollback, right="change")
     revision_at, arevision_at = CALLS.call("config.revision_at", Config.revision_at, right="change")
-    log, alog = CALLS.listed("config.log", Config.log, right="change")
-    history, ahistory = CALLS.listed("config.history", Config.history, right="change")
-    diff, adiff = CALLS.listed("config.diff", Config.diff, right="change")
+    log, alog = CALLS.listed("config.log", Config.log, returns=Returns[list[ConfigVersionDict]], right="change")
+    history, ahistory = CALLS.listed(
+        "config.history", Config.history, returns=Returns[list[ConfigVersionDict]], right="change"
+    )
+    diff, adiff = CALLS.listed("config.diff", Config.diff, returns=Returns[list[DifferenceDict]], right="change")
     at, aat = CALLS.listed(
         "config.at",
         Config.at,
         lambda node, **given: Items(node.config.at(**given).values()),
+        returns=Returns[dict[str, ConfigVersionDict]],
         to_result=_by_key,
         right="change",
     )
-    verify, averify = CALLS.call("config.verify", Config.verify, right="change")
-    schemas, aschemas = CALLS.call("config.schemas", Config.schemas, right="change")
-    reports, areports = CALLS.call("config.reports", Config.reports, right="read")
+    verify, averify = CALLS.call("config.verify", Config.verify, returns=Returns[ProofDict], right="change")
+    schemas, aschemas = CALLS.call("config.schemas", Config.schemas, returns=Returns[list[SchemaDict]], right="change")
+    reports, areports = CALLS.call(
+        "config.reports", Config.reports, returns=Returns[list[ApplyReportDict]], right="read"
+    )
     watch, awatch = CALLS.stream(
         "config.watch",
         Config.watch,
+        yields=Returns[ConfigVersionDict],
         resumption=Resumption("revision", True, "config.revision"),
         run_in_loop=lambda node, **given: node.config.awatch(**given),
         right="change",
@@ -98,6 +131,9 @@ class RemoteConfig(ApiPart):
     def local(self) -> RemoteLocal:
         """The keys below `local/`."""
         return RemoteLocal(self._client)
+
+    def _prepares_slowly(self) -> bool:
+        return False
 
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
         """Raise `InvalidValue` for changes that a type of this process does not accept. Only workers register types."""

@@ -6,7 +6,11 @@ because only the type knows the rules between its fields.
 
 from __future__ import annotations
 
+import enum
+import logging
 import sys
+import types
+import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -21,6 +25,13 @@ from raftcluster.internal.request_ids import outside_once
 from raftcluster.machine import ReadTables
 
 _REFERENCE: Final = "#/$defs/"
+_DESCRIBED: Final = (
+    *(None, types.NoneType, bool, int, float, str, bytes, Any),
+    *(list, tuple, dict, Sequence, Mapping, ..., typing.Union, types.UnionType),
+)
+"""A schema says all that there is to say about these parts of an annotation."""
+
+log = logging.getLogger("raftcluster.config")
 
 
 class TypedSettings:
@@ -40,7 +51,17 @@ class TypedSettings:
         """See `Config.register`."""
         version = self._register(prefix, document_of(model), version, deadline)
         self._models[prefix] = model
+        if parsed := parsed_fields(model):
+            log.warning(
+                "only this process can check %s, so a wrong text from the command line would make config.load fail; "
+                "catch InvalidValue there, or use a str with a pattern",
+                ", ".join(f"{prefix}/{name}" for name in parsed),
+            )
         return version
+
+    def has_types(self) -> bool:
+        """Return True if this process has registered a type."""
+        return bool(self._models)
 
     def load(self, prefix: str, node: str | None, consistency: Consistency = "local") -> Any:
         """See `Config.load`."""
@@ -129,6 +150,27 @@ def document_of(model: type) -> dict[str, Value]:
     whole = _resolve(schema, schema.get("$defs", {}), ())
     kept = {name: whole[name] for name in ("title", "description") if name in whole}
     return {**kept, "properties": whole.get("properties", {})}
+
+
+def parsed_fields(model: Any) -> list[str]:
+    """Return the fields that have a type such as `date`, of which a schema knows only that it is a text."""
+    if _inherits(model, "pydantic", "BaseModel"):
+        annotations = {name: field.annotation for name, field in model.model_fields.items()}
+    else:
+        annotations = {field.name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
+    return [name for name, annotation in annotations.items() if _is_parsed(annotation)]
+
+
+def _is_parsed(annotation: Any) -> bool:
+    kind = typing.get_origin(annotation) or annotation
+    arguments = typing.get_args(annotation)
+    if kind is typing.Annotated:
+        return _is_parsed(arguments[0])
+    if kind is typing.Literal or isinstance(kind, enum.EnumType):
+        return False
+    if _inherits(kind, "pydantic", "BaseModel") or _inherits(kind, "msgspec", "Struct"):
+        return bool(parsed_fields(kind))
+    return kind not in _DESCRIBED or any(map(_is_parsed, arguments))
 
 
 def instance_of(model: type, prefix: str, values: Mapping[str, Value]) -> Any:

@@ -50,6 +50,9 @@ class WorkerConfig(RemoteConfig):
         self._client.connection()  # A closed worker is refused now, not on that thread.
         self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
+    def _prepares_slowly(self) -> bool:
+        return self._typed.has_types()
+
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
         self._typed.check(changes)
 

@@ -1,8 +1,8 @@
 """Tools for threads and asyncio: awaitable variants of blocking calls, iterators that wait, and loops on threads.
 
 The asyncio variant of a call has its name with an `a` in front, so `aset` is the awaitable `set`. Frequent calls, such
-as `apropose` and `aquery`, and all long waits are done in the caller's loop. The others are made by `twin`, and run in
-the loop's default executor. If such a call is cancelled, it continues in its thread, and may succeed.
+as `apropose` and `aquery`, and all long waits are done in the caller's loop. The others are made by `twin`, and run on
+a thread of the library. If such a call is cancelled, it continues there, and may succeed.
 
 An iterator reads from a *cursor*, which holds a position and no queue. So a reader may be arbitrarily slow. `signal`
 wakes a waiting iterator, and `close` ends it. Both return at once, and any thread may call them.
@@ -11,18 +11,24 @@ wakes a waiting iterator, and `close` ends it. Both return at once, and any thre
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
+from contextvars import Context
 from functools import wraps
 from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
 from weakref import WeakSet
 
-from raftcluster.internal import forks
+from raftcluster.internal import forks, limits
+from raftcluster.internal.call_threads import in_thread, in_thread_within
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.flags import Doorbell, Flag
+from raftcluster.internal.request_ids import ids_within, is_drawing, request_id
 from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.internal.wakes import TaskWake
 
@@ -31,14 +37,31 @@ P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
+_NOTICEABLE_SECONDS = 0.1
+"""A call that has waited for a thread for longer than this gets a shorter deadline."""
+
 
 def twin(call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     """Return the asyncio variant of the method `call`. It has the same arguments, result and errors."""
+    defaults = getattr(inspect.unwrap(call), "__kwdefaults__", None) or {}
+    has_deadline = "deadline" in defaults or "consistency" in defaults
 
     @wraps(call)
     async def awaited(self: S, /, *arguments: P.args, **named: P.kwargs) -> T:
         refuse_waiting()  # The call's thread would not know that a command or read waits for it.
-        return await asyncio.to_thread(call, self, *arguments, **named)
+        ident = request_id(None) if is_drawing(call) else None  # The thread may outlive the task's `once` block.
+        given = {**defaults, **named}
+        deadline = given.get("deadline")
+        if not isinstance(deadline, int | float) or math.isnan(deadline):
+            deadline = limits.CALL_SECONDS if has_deadline else math.inf
+
+        def run(left: float) -> T:
+            if "deadline" in defaults and left < deadline - _NOTICEABLE_SECONDS:
+                named["deadline"] = left
+            with ids_within(ident, "twin") if ident else nullcontext():
+                return call(self, *arguments, **named)
+
+        return await in_thread_within((id(self), call, given.get("consistency") == "local"), deadline, run)
 
     awaited.__name__ = f"a{call.__name__}"
     awaited.__doc__ = f"Do the same as `{call.__name__}`, from asyncio."
@@ -83,16 +106,16 @@ class AwaitedCursor(Protocol):
 
 
 class _InThreads:
-    """An `AwaitedCursor` that runs the waiting methods of a cursor in the loop's default executor."""
+    """An `AwaitedCursor` that runs the waiting methods of a cursor on a thread."""
 
     def __init__(self, cursor: Cursor[object]) -> None:
         self._cursor = cursor
 
     async def abegin(self) -> None:
-        await asyncio.to_thread(self._cursor.begin)
+        await in_thread(self._cursor.begin)
 
     async def afetch(self) -> Idle | None:
-        return await asyncio.to_thread(self._cursor.fetch)
+        return await in_thread(self._cursor.fetch)
 
 
 class Iteration(Closing, Generic[T]):
@@ -104,7 +127,7 @@ class Iteration(Closing, Generic[T]):
     def __init__(self, cursor: Cursor[T]) -> None:
         cursor.begin()
         self._cursor = cursor
-        self._wake = threading.Event()
+        self._wake = Flag()
         self._open = True
 
     def __iter__(self) -> Self:
@@ -254,7 +277,7 @@ class LoopThread:
     """
 
     def __init__(self, name: str) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = asyncio.SelectorEventLoop()  # The program's policy may choose another kind, such as uvloop's.
         self._thread = SupervisedPart(name).new_thread(self._run)
         self._thread.start()
 
@@ -268,7 +291,7 @@ class LoopThread:
 
     def is_current(self) -> bool:
         """Return whether the caller is on the loop's thread."""
-        return threading.get_ident() == self._thread.ident
+        return threading.get_ident() == self._thread.ident and self._thread.is_alive()
 
     def close(self) -> None:
         """Cancel all tasks, stop the loop and wait for the thread to end. A second call does nothing."""
@@ -288,7 +311,6 @@ class LoopThread:
         asyncio.run_coroutine_threadsafe(work(), self.loop)
 
     def _run(self) -> None:
-        asyncio.set_event_loop(self.loop)
         try:
             self.loop.run_forever()
         finally:
@@ -307,26 +329,27 @@ class Mailbox:
         self._deliver = deliver
         self._after = after
         self._items: deque[tuple[Any, ...]] = deque()
-        self._woken = False
+        self._bell = Doorbell(self._wake)
 
     def put(self, *item: Any) -> None:
         """Pass an item to the loop, from any thread and without waiting. If the loop is closed, it is not delivered."""
         self._items.append(item)
-        if not self._woken:
-            self._woken = True
-            try:
-                self.loop.call_soon_threadsafe(self.drain)
-            except RuntimeError:
-                if not self.loop.is_closed():
-                    raise
+        self._bell.ring()
+
+    def _wake(self) -> None:
+        try:
+            self.loop.call_soon_threadsafe(self.drain, context=Context())  # Items are outside the caller's `once`.
+        except RuntimeError:
+            if not self.loop.is_closed():
+                raise
 
     def hold(self) -> None:
         """Do not wake the loop for further items, because the caller is about to call `drain`. Call it on the loop."""
-        self._woken = True
+        self._bell.mute()
 
     def drain(self) -> None:
         """Deliver all items now. Call it on the loop."""
-        self._woken = False  # This comes first, so that an item that arrives later wakes the loop again.
+        self._bell.answer()
         while self._items:
             self._deliver(*self._items.popleft())
         self._after()

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.flags import Flag
 from raftcluster.internal.supervision import SupervisedPart
 
 UNTIL_WOKEN: Final = math.inf
@@ -45,7 +46,7 @@ class Background(ABC):
         self._postpone_seconds = postpone_seconds
         self._close_seconds = close_seconds
         self._closed = threading.Event()
-        self._wake = threading.Event()
+        self._wake = Flag()
         self._supervised = SupervisedPart(f"raftcluster-{name}")
         self._thread: threading.Thread | None = None
         self._thread_lock = threading.Lock()

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import OutcomeUnknown, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.confinement import refuse_waiting
 
@@ -16,7 +16,9 @@ Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
 """Sends a command, and has the given callback called once, on any thread, with its result and its error."""
 
 
-async def complete(submit: Submit, undo: Callable[[Any], Submit] | None = None) -> Any:
+async def complete(
+    submit: Submit, undo: Callable[[Any], Submit] | None = None, *, deadline: float | None = None
+) -> Any:
     """Send a command, and return its result or raise its error.
 
     If the task is cancelled meanwhile, it first waits for the outcome, for a little longer than a call usually may. It
@@ -25,16 +27,24 @@ async def complete(submit: Submit, undo: Callable[[Any], Submit] | None = None) 
     Args:
         submit: It sends the command.
         undo: After a cancellation it gets the result, unless that is None, and returns the command that gives it back.
+        deadline: The deadline of the command, if it is not the usual one. The wait ends a second after it.
     """
     refuse_waiting()
     loop = asyncio.get_running_loop()
     outcome: asyncio.Future[tuple[Any, RaftclusterError | None]] = loop.create_future()
 
+    def resolve(value: Any, error: RaftclusterError | None) -> None:
+        timer.cancel()
+        if not outcome.done():
+            outcome.set_result((value, error))
+
     def on_outcome(value: Any, error: RaftclusterError | None) -> None:
         with contextlib.suppress(RuntimeError):  # It is raised if the loop is closed.
-            loop.call_soon_threadsafe(outcome.set_result, (value, error))
+            loop.call_soon_threadsafe(resolve, value, error)
 
     submit(on_outcome)
+    overdue = OutcomeUnknown("the node did not answer in time", subject="node", remedy="ask again")
+    timer = loop.call_later((limits.CALL_SECONDS if deadline is None else deadline) + 1.0, resolve, None, overdue)
     try:
         value, error = await asyncio.shield(outcome)
     except asyncio.CancelledError:
@@ -42,7 +52,7 @@ async def complete(submit: Submit, undo: Callable[[Any], Submit] | None = None) 
         value, error = outcome.result() if outcome.done() else (None, None)
         if undo is not None and value is not None:
             with contextlib.suppress(RaftclusterError):  # What cannot be given back returns when its time is over.
-                await complete(undo(value))
+                await complete(undo(value), deadline=deadline)
         raise
     if error is not None:
         raise error

@@ -17,6 +17,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal.aio import AwaitedCursor, Cursor, Idle
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.request_ids import outside_once
 from raftcluster.internal.wakes import run_blocking
 from raftcluster.machine import ReadTables
 
@@ -188,7 +189,8 @@ class ConsumerCursor(Generic[T]):
                 return idle
         handled = self._handled
         try:
-            await advance(handled)
+            with outside_once():  # Timing decides how often this happens.
+                await advance(handled)
         except (Unavailable, OutcomeUnknown):
             return Idle(RETRY_SECONDS)
         if self._handled == handled:  # Otherwise another task that shares the cursor has handled more meanwhile.

@@ -12,10 +12,11 @@ from typing import Final, Literal, NamedTuple, Protocol, TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
-from raftcluster.internal.request_ids import ID_BYTES
 from raftcluster.internal.version import VERSION
 from raftcluster.machine import ReadTables
 
+ID_BYTES = 16
+"""A request id has this many bytes."""
 PRODUCT: Final = f"raftcluster/{VERSION}"
 """The product's name and version, unless the embedding program gives its own. Members compare only the name."""
 

@@ -15,6 +15,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -36,7 +37,7 @@ SHORTEST_PAUSE_SECONDS: Final = 0.01
 INVITED: Final = 8
 """At most this many waiters of a line make their attempts at once.
 
-An unrelated read waits while the nodes apply their commands, and needs one of the loop's `READS_AT_ONCE` slots, too.
+An unrelated read waits while the nodes apply their commands, and needs one of the loop's `CALLS_AT_ONCE` slots, too.
 `benchmarks.waiting` measures that wait.
 """
 
@@ -81,7 +82,7 @@ class Lines:
 
     def _begin(self) -> None:
         """Begin without waiters."""
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # The garbage collector may end an interrupted wait while this is held.
         self._lines: dict[object, _Line] = {}
         self._followers = Followers()
 
@@ -115,7 +116,11 @@ class Lines:
 
         # A thread begins with an attempt wherever it stands, because that refuses a thread which must not wait.
         waiter = _Waiter(ThreadWake(), blocking_look, blocking_attempt, is_invited=True)
-        return run_blocking(self._wait(name, seconds, waiter))
+        try:
+            return copy_context().run(run_blocking, self._wait(name, seconds, waiter))
+        except BaseException:  # A signal's handler may have raised while the waiter entered or left its line.
+            self._leave(name, waiter)
+            raise
 
     async def await_(
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
@@ -209,21 +214,29 @@ class Lines:
     @contextmanager
     def _place(self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
         """Keep the waiter in its line during the block. One that finds no line begins with an attempt."""
-        key = (name, waiter.wake.loop)
         with self._lock:
-            line = self._lines.setdefault(key, OrderedDict())
-            waiter.is_invited |= not line
+            line = self._lines.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
             line[waiter] = None
+            waiter.is_invited |= len(line) == 1
         try:
             yield line
         finally:
-            with self._lock:
-                was_first = next(iter(line)) is waiter
-                del line[waiter]
-                if not line:
-                    self._lines.pop(key, None)
-                elif was_first:
-                    next(iter(line)).wake.signal()
+            self._leave(name, waiter)
+
+    def _leave(self, name: str, waiter: _Waiter[T]) -> None:
+        """Take the waiter out of its line, if it is still there. No line is ever empty, even if this is interrupted."""
+        key = (name, waiter.wake.loop)
+        with self._lock:
+            line = self._lines.get(key)
+            if line is None or waiter not in line:
+                return
+            first, *second = islice(line, 2)
+            if not second:
+                del self._lines[key]
+                return
+            if first is waiter:
+                second[0].wake.signal()
+            del line[waiter]
 
     def _closed_error(self) -> Unavailable:
         return Unavailable("the node is closed", subject="node")

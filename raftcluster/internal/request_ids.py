@@ -1,39 +1,84 @@
 """Request ids, with which a caller repeats a command without having it applied twice.
 
-`once` gives an id to each command of a block. The code that proposes a command asks `request_id` for that id.
+There is one rule: in a `once` block, each call that can change the cluster draws one id, and no other call draws any.
+The code that proposes a command asks `request_id` for it. A method that may propose several commands, or none, has the
+decorator `draws_one_id`. So the later calls of a block get the same ids in each attempt, at a node and at a worker.
 """
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import logging
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from hashlib import blake2b
-from itertools import chain, count
-from typing import Final
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar, copy_context
+from functools import partial, wraps
+from hashlib import blake2b, sha256
+from itertools import count
+from typing import Any, Final, TypeVar, cast
 from uuid import UUID
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.host import ID_BYTES as ID_BYTES
+from raftcluster.internal.quiet_log import QuietLog
 
-ID_BYTES: Final = 16
+F = TypeVar("F", bound=Callable[..., Any])
+
+_warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
 
 
-_ids: Final[ContextVar[Iterator[bytes] | None]] = ContextVar("raftcluster.request_ids", default=None)
+class _Ids:
+    """The ids of one block. A task or a fork inherits this object, but draws nothing from it after the block's end."""
+
+    def __init__(self, id_at: Callable[[int], bytes], *, is_of_program: bool = False) -> None:
+        self.is_open = True
+        self._id_at = id_at
+        self._numbers = count(1)
+        self._process = os.getpid()
+        self._is_of_program = is_of_program
+        self._first_caller: object = None
+
+    def draw(self) -> bytes | None:
+        if not self.is_open or os.getpid() != self._process:
+            return None
+        if self._is_of_program:
+            self._warn_of_second_caller()
+        return self._id_at(next(self._numbers))
+
+    def _warn_of_second_caller(self) -> None:
+        caller = current_caller()
+        if self._first_caller is None:
+            self._first_caller = caller
+        elif caller is not self._first_caller:
+            _warnings.warning(
+                "several tasks or threads send commands in one `once` block. If their order can differ in a retry, "
+                "one command is applied twice and another is lost. Give each its own block, "
+                'such as `with once(f"{request}/{recipient}")`'
+            )
+
+
+_ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
 
 
 @contextmanager
-def once(ident: bytes | UUID) -> Iterator[None]:
+def once(ident: str | bytes | UUID) -> Iterator[None]:
     """Make a `with` block safe to repeat: each command in it is applied once, however often the block runs.
 
         request = os.urandom(16)
         with once(request):                            # After `OutcomeUnknown`, run this again with the same id.
             node.config.set("antispam/threshold", 5)
 
-    The commands that this thread or task proposes in the block get request ids, which are derived from `ident` and from
-    their order. So a repetition must make the same calls in the same order. A command that was applied already returns
-    its first result, whatever its arguments are now. A command whose id was used for another object or method is not
-    applied, and raises `Rejected` with the code `id-reused`.
+    Each call in the block that can change the cluster gets a request id, which is derived from `ident` and from the
+    order of these calls. So a repetition must make the same changes in the same order, at any node or worker. It may
+    read whatever it likes. A command that was applied already returns its first result, whatever its arguments are now.
+    A command whose id was used for another object or method is not applied, and raises `Rejected` with the code
+    `id-reused`.
+
+    Tasks that run at the same time have no fixed order, so each needs a block of its own. A task that outlives the
+    block, and a process that is forked in it, are outside of it.
 
     The cluster keeps the results of its last 65,536 commands, up to 64 MiB in all. A command that is repeated later
     than that can be applied again.
@@ -41,23 +86,74 @@ def once(ident: bytes | UUID) -> Iterator[None]:
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 
     Args:
-        ident: A UUID or 16 bytes that name this piece of work for ever. Never use them for other work.
+        ident: A text, a UUID or 16 bytes that name this piece of work for ever. Never use them for other work.
 
     Raises:
-        Rejected: `ident` is neither a UUID nor 16 bytes.
+        Rejected: `ident` is empty, or is none of these.
     """
+    if ident == "":
+        raise Rejected("an empty text names no piece of work", subject="request id", remedy="give each its own text")
+    if isinstance(ident, str):
+        ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
     first = ident.bytes if isinstance(ident, UUID) else ident
     check_request_id(first)
+    with _drawing_from(_Ids(partial(_derive, first, ""), is_of_program=True)):
+        yield
 
-    def derive(number: int) -> bytes:
-        return blake2b(first, digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
 
-    # Threads may share a context, and a generator would raise if two of them drew from it at once.
-    token = _ids.set(chain([first], map(derive, count(2))))
+def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
+    """Derive the ids of a block from the one id of the call `name`. The first command gets that id itself."""
+    return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
+
+
+def _derive(first: bytes, name: str, number: int) -> bytes:
+    """Return the id with this number. `name` keeps those within a call apart from those of the block around it."""
+    if number == 1:
+        return first
+    return blake2b(first + name.encode(), digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
+
+
+@contextmanager
+def _drawing_from(ids: _Ids | None) -> Iterator[None]:
+    outer = _ids.get()
     try:
+        _ids.set(ids)
         yield
     finally:
-        _ids.reset(token)
+        if ids is not None:
+            ids.is_open = False
+        if _ids.get() is ids:  # After an interrupt, the garbage collector may run this during another block.
+            _ids.set(outer)
+
+
+def draws_one_id(method: F) -> F:
+    """Have a method use up exactly one id of a `once` block, however many commands it proposes."""
+    name = method.__name__
+
+    def with_ids(arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        with ids_within(request_id(None), name):
+            return method(*arguments, **named)
+
+    @wraps(method)
+    def blocking(*arguments: Any, **named: Any) -> Any:
+        if _ids.get() is None:
+            return method(*arguments, **named)
+        return copy_context().run(with_ids, arguments, named)  # No interrupt can leave the inner ids in force.
+
+    @wraps(method)
+    async def awaited(*arguments: Any, **named: Any) -> Any:
+        with ids_within(request_id(None), name.removeprefix("a")):
+            return await method(*arguments, **named)
+
+    marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
+    marked.__kwdefaults__ = method.__kwdefaults__  # Twins and clients read the default deadline there.
+    vars(marked)["_draws_id"] = True
+    return cast(F, marked)
+
+
+def is_drawing(method: object) -> bool:
+    """Return True for a method that has the decorator `draws_one_id`."""
+    return hasattr(method, "_draws_id")
 
 
 @contextmanager
@@ -65,26 +161,20 @@ def exempt_from_once() -> Iterator[None]:
     """Give the commands of this block new ids, also inside `once`.
 
     It is for a call that grants something, such as a lease: the stored answer of an earlier attempt would be taken for
-    a new grant. The block uses up exactly one id of the surrounding `once`, however many commands it proposes. So the
-    later commands have the same ids in each attempt, and the ids that version 0.2 gave them.
+    a new grant. The block uses up exactly one id of the surrounding `once`, however many commands it proposes.
     """
     request_id(None)
     with outside_once():
         yield
 
 
-@contextmanager
-def outside_once() -> Iterator[None]:
+def outside_once() -> AbstractContextManager[None]:
     """Give the commands of this block new ids, and use up no id of the surrounding `once`.
 
     It is for a preparation that does no harm twice, and that a retry leaves out when it is done, such as an upload. If
     it drew ids, the later commands would get other ones in the retry.
     """
-    token = _ids.set(None)
-    try:
-        yield
-    finally:
-        _ids.reset(token)
+    return _drawing_from(None)
 
 
 class RepeatedIds:
@@ -95,21 +185,26 @@ class RepeatedIds:
 
     def __init__(self) -> None:
         self._surrounding = _ids.get()
-        self._drawn: list[bytes] = []
+        self._drawn: dict[int, bytes] = {}
 
-    @contextmanager
-    def attempt(self) -> Iterator[None]:
+    def attempt(self) -> AbstractContextManager[None]:
         """Run one attempt in the block."""
-        token = _ids.set(map(self._id, count()))
-        try:
-            yield
-        finally:
-            _ids.reset(token)
+        return _drawing_from(_Ids(self._id))
 
-    def _id(self, position: int) -> bytes:
-        if position == len(self._drawn):
-            self._drawn.append(os.urandom(ID_BYTES) if self._surrounding is None else next(self._surrounding))
-        return self._drawn[position]
+    def _id(self, number: int) -> bytes:
+        if number not in self._drawn:
+            drawn = None if self._surrounding is None else self._surrounding.draw()
+            self._drawn[number] = drawn or os.urandom(ID_BYTES)
+        return self._drawn[number]
+
+
+def current_caller() -> object:
+    """Return the task that is running, or else the thread."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # No event loop runs on this thread.
+        task = None
+    return task or threading.current_thread()
 
 
 def from_uuid(given: bytes | UUID | None) -> bytes | None:
@@ -136,4 +231,4 @@ def request_id(chosen: bytes | None) -> bytes | None:
     it is None.
     """
     ids = _ids.get()
-    return chosen if chosen is not None or ids is None else next(ids)
+    return chosen if chosen is not None or ids is None else ids.draw()

@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import threading
 import time
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.flags import Flag
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ class ThreadWake:
     loop = None
 
     def __init__(self) -> None:
-        self._event = threading.Event()
+        self._event = Flag()
 
     def signal(self) -> None:
         """End the present or the next wait. Any thread may call it."""
@@ -39,7 +39,7 @@ class ThreadWake:
     async def wait(self, seconds: float) -> None:
         """Wait for a signal, for at most `seconds`, which may be infinite."""
         refuse_waiting()
-        self._event.wait(min(seconds, threading.TIMEOUT_MAX))
+        self._event.wait(seconds)
 
     async def sleep(self, seconds: float) -> None:
         """Wait for `seconds`, whatever signals come."""
@@ -75,9 +75,13 @@ class TaskWake:
     async def wait(self, seconds: float) -> None:
         """Wait for a signal, for at most `seconds`, which may be infinite."""
         refuse_waiting()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == math.inf else seconds):
-                await self._event.wait()
+        # In Python 3.11.2, `asyncio.timeout` would raise `CancelledError` in the clean-up of a cancelled task.
+        timer = None if seconds == math.inf else self.loop.call_later(seconds, self._event.set)
+        try:
+            await self._event.wait()
+        finally:
+            if timer is not None:
+                timer.cancel()
 
     async def sleep(self, seconds: float) -> None:
         """Wait for `seconds`, whatever signals come."""

@@ -24,6 +24,7 @@ import asyncio
 import contextlib
 import contextvars
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -36,9 +37,10 @@ from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import forks, limits
 from raftcluster.internal.completions import Submit, complete
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.flags import Flag
 from raftcluster.internal.host import Host
 from raftcluster.internal.lines import Lines, Outlook
-from raftcluster.internal.request_ids import exempt_from_once, request_id
+from raftcluster.internal.request_ids import current_caller, exempt_from_once, request_id
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
 from raftcluster.machine import ReadTables
 
@@ -54,15 +56,6 @@ OnLost = Callable[[str], None]
 def boot_seconds() -> float:
     """Return the time of CLOCK_BOOTTIME, in seconds."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-def _current_caller() -> object:
-    """Return the task that is running, or else the thread."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:  # No event loop runs on this thread.
-        task = None
-    return task or threading.current_thread()
 
 
 class Lease:
@@ -103,8 +96,8 @@ class Lease:
         self._on_lost = on_lost
         self._clock = clock
         self._lock = threading.Lock()
-        self._wake = threading.Event()
-        self._lost = threading.Event()
+        self._wake = Flag()
+        self._lost = Flag()
         self._lost.set()
         self._token = 0
         self._until = 0.0
@@ -267,7 +260,7 @@ class Lease:
         if acquired:
             return self
         if self._is_held_by_caller():
-            caller = "task" if isinstance(_current_caller(), asyncio.Task) else "thread"
+            caller = "task" if isinstance(current_caller(), asyncio.Task) else "thread"
             text = f"{self.name} is held by this {caller} already"
             raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
         text = f"{self.name} is held by another holder, or was released and its at_least has not passed yet"
@@ -305,8 +298,8 @@ class Lease:
             self._why = "this process is a fork, and the lease stays with its parent"
         # The parent's threads do not exist here, so a lock that one of them had taken would never become free.
         self._lock = threading.Lock()
-        self._wake = threading.Event()
-        self._lost = threading.Event()
+        self._wake = Flag()
+        self._lost = Flag()
         self._lost.set()
         self._renewer = None
         self._awaits_release = False
@@ -322,7 +315,7 @@ class Lease:
 
     def _is_held_by_caller(self) -> bool:
         """Return whether the running task or thread has acquired a lease of this name, and that is still held."""
-        return (self.name, _current_caller()) in self._acquired
+        return (self.name, current_caller()) in self._acquired
 
     def _warn_of_waiting_for_itself(self, seconds: float) -> None:
         # The wait is not refused, because the caller may have handed the lease to another thread, which releases it.
@@ -433,7 +426,7 @@ class Lease:
                 raise Unavailable(text, subject=self.name, remedy="ask again") from error
             self._renewer = renewer
             self._awaits_release = True
-            self._acquirer = _current_caller()
+            self._acquirer = current_caller()
             self._acquired.add((self.name, self._acquirer))
             return True
 
@@ -542,5 +535,7 @@ class Lease:
     async def _ajoin(self) -> None:
         """Do the same as `_join`, from asyncio. The thread may still be in `on_lost`."""
         if self._renewer not in (None, threading.current_thread()):
-            await complete(lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)))
+            await complete(
+                lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)), deadline=math.inf
+            )
             self._join()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.results import (
+    TenureDict,
+)
 from raftcluster.errors import Forked
 from raftcluster.leases.api import Leases
 from raftcluster.leases.machine import LeaseHeld, LeaseLost
@@ -16,7 +20,7 @@ CALLS: Final = CallTable({each.code: each for each in (LeaseHeld, LeaseLost)})
 class RemoteLeases(ApiPart):
     """`Node.lease` for administrators, who hold no leases."""
 
-    list, alist = CALLS.call("lease.list", Leases.list, right="read")
+    list, alist = CALLS.call("lease.list", Leases.list, returns=Returns[builtins.list[TenureDict]], right="read")
 
 
 class WorkerLeaseHost:

@@ -19,7 +19,7 @@ from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
-from raftcluster.internal.request_ids import exempt_from_once, outside_once
+from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
 from raftcluster.membership.features import Feature, listed
@@ -154,6 +154,7 @@ class Members:
 
     aenable_feature = twin(enable_feature)
 
+    @draws_one_id
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Member:
         """Give the member `old` the name `new`, and return the renamed member. It may be down.
 
@@ -177,6 +178,7 @@ class Members:
 
     arename = twin(rename)
 
+    @draws_one_id
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> None:
         """Give the cluster's product another name, in the form `"name"` or `"name/version"`.
 
@@ -193,6 +195,7 @@ class Members:
 
     arename_product = twin(rename_product)
 
+    @draws_one_id
     def confirm_clock(self, today: str) -> None:
         """Confirm that the leader's clock is right, so that cluster time that is days behind jumps to it.
 
@@ -210,6 +213,7 @@ class Members:
 
     aconfirm_clock = twin(confirm_clock)
 
+    @draws_one_id
     def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> list_[str]:
         """Name the members that should lead, in place of those that were named before.
 
@@ -260,6 +264,7 @@ class Members:
 
     alog = twin(log)
 
+    @draws_one_id
     def invite(
         self,
         name: str,
@@ -332,6 +337,7 @@ class Members:
                 )
         return found[:ADDRESSES]
 
+    @draws_one_id
     def set_role(
         self,
         name: str,
@@ -395,6 +401,7 @@ class Members:
             threading.Event().wait(LOOK_SECONDS)
             _wait(lambda: read(self._host).pending is None, end - time.monotonic())
 
+    @draws_one_id
     def remove(
         self, name: str, *, wait_s: float = REMOVE_SECONDS, force: bool = False, reason: str = "", author: str = ""
     ) -> Member:
@@ -455,6 +462,7 @@ class Members:
         awake = [each.node_id for each in view.live().values() if not each.asleep_since]
         quorum.check_endorsers(member.node_id, named, awake, names)
 
+    @draws_one_id
     def replace(
         self,
         old: str,
@@ -497,6 +505,7 @@ class Members:
 
     areplace = twin(replace)
 
+    @draws_one_id
     def move(
         self,
         name: str,
@@ -558,6 +567,7 @@ class Tokens:
 
     alist = twin(list)  # noqa: A003
 
+    @draws_one_id
     def revoke(self, token_id: str, *, reason: str = "", author: str = "") -> None:
         """Revoke the token with the id `token_id`, so that no host can join with it.
 

@@ -23,6 +23,7 @@ from raftcluster.internal.aio import twin
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.membership import manifest_chain, roles
 from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
 from raftcluster.membership.audit_trail import attributed
@@ -173,6 +174,7 @@ class Certs:
 
     ashow = twin(show)
 
+    @draws_one_id
     def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> int:
         """Begin a new generation of certificates, and return its number at once. `wait` waits for its completion.
 
@@ -196,6 +198,7 @@ class Certs:
 
     arotate = twin(rotate)
 
+    @draws_one_id
     def abort(self, *, reason: str = "", author: str = "") -> int:
         """Abort the pending generation, and return its number.
 
@@ -258,6 +261,7 @@ class Certs:
 
     averify = twin(verify)
 
+    @draws_one_id
     def export(self, request: Value, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
         """Admit a host that has written a request with `request_certificate`.
 

@@ -14,6 +14,7 @@ from raftcluster.internal.arguments import to_count
 from raftcluster.internal.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import milliseconds
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.notifications.machine import (
     NAME,
     Notification,
@@ -55,6 +56,7 @@ class Notifications:
         self._followers = Followers()
         host.on_apply(NAME, self._followers.signal)
 
+    @draws_one_id
     def publish(
         self,
         severity: str,
@@ -87,6 +89,7 @@ class Notifications:
 
     apublish = twin(publish)
 
+    @draws_one_id
     def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
         """Mark a notification as dealt with, for the whole cluster.
 
@@ -177,6 +180,7 @@ class Notifications:
         check_consumer(consumer)
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
+    @draws_one_id
     def advance(self, consumer: str, position: int) -> None:
         """Record that `consumer` has handled everything up to `position`. Subscriptions do this themselves.
 
@@ -186,12 +190,14 @@ class Notifications:
         check_position(position)
         self._host.propose(NAME, ["advance", consumer, position])
 
+    @draws_one_id
     async def aadvance(self, consumer: str, position: int) -> None:
         """Do the same as `advance`, from asyncio."""
         check_consumer(consumer)
         check_position(position)
         await self._host.apropose(NAME, ["advance", consumer, position])
 
+    @draws_one_id
     def seek(self, consumer: str, position: int) -> None:
         """Have the next subscription of `consumer` begin after `position`, which may be before or after its place."""
         check_consumer(consumer)
@@ -200,6 +206,7 @@ class Notifications:
 
     aseek = twin(seek)
 
+    @draws_one_id
     def forget(self, consumer: str) -> bool:
         """Remove the place of `consumer`. Return True if it had one, and False if it was unknown."""
         check_consumer(consumer)

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import builtins
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
 from raftcluster.calls.call import Call, Resumption
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, Origin, RemoteCursor, RemoteIteration, StreamClient
+from raftcluster.calls.results import (
+    NotificationDict,
+)
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, Iteration
+from raftcluster.internal.call_slots import CallSlots
 from raftcluster.internal.cursors import ConsumerCursor, FellBehind
-from raftcluster.internal.read_slots import ReadSlots
 from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
@@ -43,7 +47,9 @@ _FOLLOW: Final = CALLS.add(
 class RemoteNotifications(ApiPart):
     """`Node.notifications` in another process."""
 
-    list, alist = CALLS.call("notifications.list", Notifications.list, right="read")
+    list, alist = CALLS.call(
+        "notifications.list", Notifications.list, returns=Returns[builtins.list[NotificationDict]], right="read"
+    )
     publish, apublish = CALLS.call("notifications.publish", Notifications.publish, right="change")
     acknowledge, aacknowledge = CALLS.call("notifications.acknowledge", Notifications.acknowledge, right="change")
     last, alast = CALLS.call("notifications.last", Notifications.last, right="read")
@@ -59,20 +65,24 @@ class RemoteNotifications(ApiPart):
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
-        self._commits = ReadSlots()
+        self._commits = CallSlots()
         """The node refuses a client that has too many calls under way, so subscriptions take turns to commit."""
 
-    def subscribe(self, consumer: str | None = None, *, since: int | None = None, batch: int = 1) -> Iteration[Value]:
+    def subscribe(
+        self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
+    ) -> Iteration[NotificationDict]:
         """See `Notifications.subscribe`."""
         return RemoteIteration(*self._cursors(consumer, since, batch))
 
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
-    ) -> AsyncIteration[Value]:
+    ) -> AsyncIteration[NotificationDict]:
         """`subscribe` for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
 
-    def follow(self, since: int | None = None, *, consumer: str | None = None, batch: int = 1) -> Iteration[Value]:
+    def follow(
+        self, since: int | None = None, *, consumer: str | None = None, batch: int = 1
+    ) -> Iteration[NotificationDict]:
         """`subscribe` with its arguments in another order."""
         return self.subscribe(consumer, since=since, batch=batch)
 

@@ -105,6 +105,11 @@ def keep_first(command: Value, calls: int) -> None:
     command[1] = _to_groups(kept)
 
 
+def add_defaults(command: Value, defaults: Arguments) -> None:
+    """Give each call in `command` those of these arguments that it lacks."""
+    command[1] = _to_groups([{**defaults, **given} for given in calls_in(command)])
+
+
 def _well_formed(groups: list[Value]) -> Iterator[tuple[int, dict[str, list[Value]]]]:
     """Yield the groups, and end before one that is malformed or that exceeds `COMMAND_CALLS`."""
     room = COMMAND_CALLS

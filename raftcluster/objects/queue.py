@@ -21,7 +21,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
 from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError, Rejected
@@ -29,6 +29,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.completions import complete
 from raftcluster.internal.lines import POLL_SECONDS, Outlook
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.objects.definition import NOT_ENABLED
 from raftcluster.objects.handle import Handle
 from raftcluster.objects.methods import BoundMethod, added, command, read
@@ -231,6 +232,7 @@ class Queue(Replicated, Generic[V]):
         return None
 
     @has_twin
+    @draws_one_id
     def get(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
         """Wait until an item is ready, and take it.
 
@@ -279,6 +281,7 @@ class Queue(Replicated, Generic[V]):
             raise Rejected(text, subject=self.name, remedy="call self.take() in a command, and get() at a handle")
         return delivery
 
+    @draws_one_id
     async def aget(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
         """Do the same as `get`, from asyncio.
 
@@ -299,7 +302,9 @@ class Queue(Replicated, Generic[V]):
 
         async def take_by(method: BoundMethod[[float], Any]) -> Any:
             return await complete(
-                lambda done: method.submit(done, lifetime), lambda taken: partial(self.__submit_give_back, taken)
+                lambda done: method.submit(done, lifetime),
+                lambda taken: partial(self.__submit_give_back, taken),
+                deadline=cast(Handle, self._context).deadline,
             )
 
         if not isinstance(self._context, Handle):

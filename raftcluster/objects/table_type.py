@@ -63,6 +63,8 @@ class TableType:
             _Upgrade(last_version, convert, _encoding_of_parameter(convert, scope))
             for last_version, convert in sorted(upgrades.items())
         ]
+        self.converted = max(upgrades, default=0)
+        """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
         """The types in which rows are decoded."""
         self._scalars = frozenset[type]() if upgrades else self._value.scalars

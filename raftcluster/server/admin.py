@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import os
 import threading
 from collections.abc import Callable, Sequence
@@ -9,19 +10,36 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from raftcluster.calls.call import Call
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.items import Items
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.results import (
+    AuditedDict,
+    BackupScheduleDict,
+    CertificateReportDict,
+    ClusterFactsDict,
+    DeskLinkDict,
+    FeatureDict,
+    HierarchyDict,
+    InvitationDict,
+    IssuedInvitationDict,
+    MemberDict,
+    RevokedLinksDict,
+    TeardownProgressDict,
+    WebTokenDict,
+)
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.leases.remote import RemoteLeases
 from raftcluster.lifecycle.backup.file import save_and_verify
 from raftcluster.server.access import choose_socket
 from raftcluster.server.api import NodeApi
 from raftcluster.server.web import desk_links as links
 from raftcluster.server.web import tokens as web_tokens
+from raftcluster.status import NodeStatus
 
 HOUR: Final = 3600.0
 CALLS: Final = CallTable()
@@ -79,25 +97,26 @@ class RemoteMembers(ApiPart):
     """`Node.members` in another process. Nodes are given by name or id."""
 
     @CALLS.declared("members.facts", right="read")
-    def facts(self) -> Value:
+    def facts(self) -> ClusterFactsDict:
         """Return the cluster's id, name, product and trust realm."""
 
     @CALLS.declared("members.features", right="read")
-    def features(self) -> Value:
+    def features(self) -> builtins.list[FeatureDict]:
         """Return the features of the members' programs.
 
         Each has its `name`, whether it is `enabled`, and in `missing` the members that do not support it.
         """
 
     @CALLS.declared("members.list", right="read")
-    def list(self, *, removed: bool = False) -> Value:
+    def list(self, *, removed: bool = False) -> builtins.list[MemberDict]:
         """Return the members in the order of their names; with `removed`, also the former ones."""
 
     @CALLS.declared("members.get", right="read")
-    def get(self, name: str) -> Value:
+    def get(self, name: str) -> MemberDict:
         """Return the record of the member with this name or id."""
 
     @CALLS.declared("members.invite", _invite)
+    @draws_one_id
     def invite(
         self,
         name: str,
@@ -107,7 +126,7 @@ class RemoteMembers(ApiPart):
         observer: bool = False,
         reason: str = "",
         author: str = "",
-    ) -> Value:
+    ) -> IssuedInvitationDict:
         """Invite a host to join the cluster.
 
         Args:
@@ -123,13 +142,15 @@ class RemoteMembers(ApiPart):
         """
 
     @CALLS.declared("members.remove")
-    def remove(self, name: str, *, force: bool = False, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def remove(self, name: str, *, force: bool = False, reason: str = "", author: str = "") -> MemberDict:
         """Remove a member, whether it is up or down. Wait until it is removed, and return its record.
 
         Without `force`, a running member is not removed while it has the only copies of files, such as held messages.
         """
 
     @CALLS.declared("members.replace", _replace)
+    @draws_one_id
     def replace(
         self,
         old: str,
@@ -140,35 +161,41 @@ class RemoteMembers(ApiPart):
         force: bool = False,
         reason: str = "",
         author: str = "",
-    ) -> Value:
+    ) -> IssuedInvitationDict:
         """Remove the member `old` and invite the host `new`. `force` is as for `remove`, the rest as for `invite`."""
 
     @CALLS.declared("members.move")
-    def move(self, name: str, host: str, port: int, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def move(self, name: str, host: str, port: int, *, reason: str = "", author: str = "") -> None:
         """Change a member's address."""
 
     @CALLS.declared("members.set_role")
-    def set_role(self, name: str, role: str, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def set_role(self, name: str, role: str, *, reason: str = "", author: str = "") -> MemberDict:
         """Make a member a `voter` or an `observer`, wait until that is done, and return its record."""
 
     @CALLS.declared("members.rename")
-    def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> MemberDict:
         """Give a member another name, and return its record."""
 
     @CALLS.declared("members.prefer", right="change")
-    def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> builtins.list[str]:
         """Name the members that should lead, or none with an empty list. Return their sorted names."""
 
     @CALLS.declared("members.preferred", right="read")
-    def preferred(self) -> Value:
+    def preferred(self) -> builtins.list[str]:
         """Return the sorted names of the members that are preferred as the leader."""
 
     @CALLS.declared("members.confirm_clock")
-    def confirm_clock(self, today: str) -> Value:
+    @draws_one_id
+    def confirm_clock(self, today: str) -> None:
         """Confirm the leader's clock with today's date, so that cluster time that is days behind jumps to it."""
 
     @CALLS.declared("members.rename_product")
-    def rename_product(self, product: str, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def rename_product(self, product: str, *, reason: str = "", author: str = "") -> None:
         """Give the cluster's product another name. Then restart the nodes one by one with it."""
 
 
@@ -176,7 +203,9 @@ class RemoteBackups(ApiPart):
     """`Node.backups` in another process."""
 
     @CALLS.declared("backups.schedule")
-    def schedule(self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = False) -> Value:
+    def schedule(
+        self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = False
+    ) -> BackupScheduleDict:
         """Have the node write backups regularly.
 
         Args:
@@ -187,11 +216,11 @@ class RemoteBackups(ApiPart):
         """
 
     @CALLS.declared("backups.cancel")
-    def cancel(self) -> Value:
+    def cancel(self) -> None:
         """End the schedule. The files stay."""
 
     @CALLS.declared("backups.status", right="read")
-    def status(self) -> Value:
+    def status(self) -> BackupScheduleDict:
         """Return the schedule and its files. The result is empty if there is no schedule."""
 
 
@@ -199,11 +228,12 @@ class RemoteTokens(ApiPart):
     """`Node.tokens` in another process."""
 
     @CALLS.declared("tokens.list")
-    def list(self) -> Value:
+    def list(self) -> builtins.list[InvitationDict]:
         """Return the open, used and revoked invitations, without their secrets."""
 
     @CALLS.declared("tokens.revoke")
-    def revoke(self, token_id: str, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def revoke(self, token_id: str, *, reason: str = "", author: str = "") -> None:
         """Make a token invalid."""
 
 
@@ -211,31 +241,34 @@ class RemoteCerts(ApiPart):
     """`Node.certs` in another process."""
 
     @CALLS.declared("certs.show", right="read")
-    def show(self) -> Value:
+    def show(self) -> HierarchyDict:
         """Return the active generation of certificates, and the next one if it is in preparation."""
 
     @CALLS.declared("certs.rotate")
-    def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> int:
         """Begin a new generation, without the members `exclude`. Returns its number at once."""
 
     @CALLS.declared("certs.abort")
-    def abort(self, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def abort(self, *, reason: str = "", author: str = "") -> int:
         """Abort the generation in preparation, unless it is minted. Returns its number."""
 
     @CALLS.declared("certs.wait")
-    def wait(self, number: int, *, seconds: float = 60.0) -> Value:
+    def wait(self, number: int, *, seconds: float = 60.0) -> None:
         """Return when this generation is active. Raises if it was aborted."""
 
     @CALLS.declared("certs.progress", right="read")
-    def progress(self, number: int) -> Value:
+    def progress(self, number: int) -> str:
         """Return the progress of this generation, in one line."""
 
     @CALLS.declared("certs.verify")
-    def verify(self) -> Value:
+    def verify(self) -> CertificateReportDict:
         """Check the node's certificate files; `problems` lists the faults."""
 
     @CALLS.declared("certs.export")
-    def export(self, request: bytes, *, observer: bool = False, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def export(self, request: bytes, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
         """Admit the host with this request file, as a voter or an observer. Returns the bundle for it."""
 
 
@@ -243,11 +276,11 @@ class RemoteTeardown(ApiPart):
     """`Node.teardown` in another process."""
 
     @CALLS.declared("teardown.plan")
-    def plan(self, *, keep_software: bool = False) -> Value:
+    def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
         """Return the steps that `destroy` would take on every node."""
 
     @CALLS.declared("teardown.progress")
-    def progress(self) -> Value:
+    def progress(self) -> TeardownProgressDict:
         """Return the progress of `destroy`."""
 
 
@@ -265,11 +298,12 @@ class CoreClient(NodeApi):
         self.teardown = RemoteTeardown(self)
 
     @CALLS.declared("audit", right="change")
-    def audit(self, limit: int = 100) -> Value:
+    def audit(self, limit: int = 100) -> list[AuditedDict]:
         """Return the newest changes that operators and programs have made: see `Node.audit`."""
 
     @CALLS.declared("transfer", right="change")
-    def transfer(self, node: str | None = None, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def transfer(self, node: str | None = None, *, reason: str = "", author: str = "") -> str:
         """Make another member the leader.
 
         Args:
@@ -281,19 +315,21 @@ class CoreClient(NodeApi):
         """
 
     @CALLS.declared("destroy")
+    @draws_one_id
     def destroy(
         self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
-    ) -> Value:
+    ) -> str:
         """Begin to destroy the cluster, whose name is `confirm`. Return the id of the event that every node records."""
 
     @CALLS.declared("bury")
-    def bury(self, tombstone: bytes) -> Value:
+    def bury(self, tombstone: bytes) -> str:
         """Remove the node, since the tombstone proves that its cluster was destroyed. Returns the event's id."""
 
     @CALLS.declared("web.token", web_tokens.issue)
+    @draws_one_id
     def web_token(
         self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
-    ) -> Value:
+    ) -> WebTokenDict:
         """Issue a token for this node's web server. By default it opens the status page and the metrics.
 
         Args:
@@ -312,7 +348,8 @@ class CoreClient(NodeApi):
         """
 
     @CALLS.declared("web.revoke", web_tokens.revoke)
-    def revoke_web_tokens(self, *, author: str = "") -> Value:
+    @draws_one_id
+    def revoke_web_tokens(self, *, author: str = "") -> RevokedLinksDict:
         """Invalidate all tokens that open this node's web server. So the help desk's links end at all members.
 
         Args:
@@ -324,7 +361,7 @@ class CoreClient(NodeApi):
         """
 
     @CALLS.declared("web.links", links.listed, right="change")
-    def desk_links(self) -> Value:
+    def desk_links(self) -> list[DeskLinkDict]:
         """Return the valid links to the help desk, oldest first and without their secrets.
 
         Each has its `id`, the holder's `name`, its `author`, the time at which it was `issued` in milliseconds since
@@ -332,7 +369,8 @@ class CoreClient(NodeApi):
         """
 
     @CALLS.declared("web.withdraw", links.withdraw, right="change")
-    def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> DeskLinkDict:
         """End one link to the help desk at all members.
 
         Args:
@@ -351,7 +389,9 @@ class CoreClient(NodeApi):
         """Yield the node's status every `every` seconds, until the iterator is closed."""
 
     # `ControlServer` executes this call.
-    watch_status, awatch_status = CALLS.stream("status.watch", _every, workers=False, right="read")
+    watch_status, awatch_status = CALLS.stream(
+        "status.watch", _every, yields=Returns[NodeStatus], workers=False, right="read"
+    )
 
     def backup(self, path: str | os.PathLike[str], *, local: bool = False, with_mail: bool = False) -> dict[str, Value]:
         """Write the state of the cluster to a file, and verify that: see `Node.backup`.
@@ -368,9 +408,8 @@ class CoreClient(NodeApi):
             Unavailable: The node has disconnected meanwhile. No file is left.
             BackupIncomplete: No intact copy of some held messages could be had. The file is written without them.
         """
-        options = {"with_mail": True} if with_mail else {}  # A node of version 0.2 does not know the argument.
         try:
-            return asdict(save_and_verify(path, self.stream("backup", local=local, **options)))
+            return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail)))
         except OutcomeUnknown as error:
             raise Unavailable(
                 "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
@@ -400,7 +439,7 @@ class CoreClient(NodeApi):
 
     def connection(self) -> NodeConnection:
         """Return a new connection, so that a client that exits ends its call."""
-        return NodeConnection(choose_socket(self.path), reconnects=False, frame_bytes=limits.FRAME_BYTES)
+        return NodeConnection(choose_socket(self._socket_path), reconnects=False, frame_bytes=limits.FRAME_BYTES)
 
     def release(self, connection: NodeConnection) -> None:
         """Close the connection of a call that has ended."""

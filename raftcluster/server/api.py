@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from raftcluster.calls.call import Call, Resumption
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_lines import CHANGES, RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
@@ -20,7 +21,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, twin
 from raftcluster.internal.arguments import check_deadline
-from raftcluster.internal.host import Consistency
+from raftcluster.internal.host import Completion, Consistency
 from raftcluster.internal.leaders import Leaders
 from raftcluster.internal.lines import Lines
 from raftcluster.internal.wakes import run_blocking
@@ -45,10 +46,15 @@ def _is_private(node: Any, machine: str) -> bool:
     return machine in _PRIVATE_MACHINES or machine in node.extensions.private_machines
 
 
-def _propose(node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS) -> Value:
+def _propose(
+    node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
+) -> Value:
     """Return `Node.submit` with all arguments but the server's callback and the request id."""
     if _is_private(node, machine):
         raise Rejected(f"{machine} takes no commands of workers", subject=machine, remedy="use its methods")
+    if caller is not None and (proposer := node.objects.proposer(machine, caller)):
+        node.objects.check_command(machine, command)
+        return partial(proposer.submit, machine, command, deadline=deadline)
     return partial(node.submit, machine, command, deadline=deadline)
 
 
@@ -106,6 +112,49 @@ CALLS.add(Call("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows))
 
 
+class RemoteProposer:
+    """Sends commands to the node. A handle has one for each method, with the packed `MethodTypes` as `caller`."""
+
+    def __init__(self, client: StreamClient, caller: bytes | None = None) -> None:
+        self._client = client
+        self._caller = caller
+
+    def propose(
+        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+    ) -> Value:
+        """Do as `Worker.propose` does."""
+        return self._client.request("propose", self._arguments(machine, command, deadline), id)
+
+    async def apropose(
+        self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
+    ) -> Value:
+        """Do as `Worker.apropose` does."""
+        return await self._client.arequest("propose", self._arguments(machine, command, deadline), id)
+
+    def submit(
+        self,
+        machine: str,
+        command: Value,
+        callback: Completion,
+        *,
+        id: bytes | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """Do as `Worker.submit` does."""
+        connection = self._client.connection()
+
+        def on_answer(kind: int, value: Value) -> None:
+            if kind == VALUE:
+                callback(value, None)
+            else:
+                callback(None, self._client.error(connection, "propose", value))
+
+        connection.send(self._client.outgoing("propose", self._arguments(machine, command, deadline), id), on_answer)
+
+    def _arguments(self, machine: str, command: Value, deadline: float) -> dict[str, Value]:
+        return {"machine": machine, "command": command, "deadline": deadline, "caller": self._caller}
+
+
 class RemoteObjects(ApiPart):
     """`Node.objects` in another process."""
 
@@ -115,6 +164,7 @@ class RemoteObjects(ApiPart):
     watch, awatch = CALLS.stream(
         "objects.watch",
         Objects.watch,
+        yields=Returns[Value],
         resumption=Resumption("number"),
         run_in_loop=lambda node, **given: node.objects.awatch(**given),
     )
@@ -123,6 +173,10 @@ class RemoteObjects(ApiPart):
         super().__init__(client)
         self._lines: dict[str, Lines] = {}
         self._is_closed = False
+
+    def proposer(self, machine: str, caller: bytes) -> RemoteProposer:
+        """Return what sends the commands of a method with these packed types."""
+        return RemoteProposer(self._client, caller)
 
     def lines(self, machine: str) -> Lines:
         """Return the lines in which handles wait for a change of the object."""
@@ -192,11 +246,11 @@ class NodeApi(StreamClient):
             return await self._await_result(self.outgoing(method, arguments, None))
 
         # All its calls share one slot, so that the deadline does not run while it waits behind other reads.
-        async with self._read_slots.take(is_local=consistency == "local", deadline=deadline):
-            return await _query(call, machine, read, consistency, deadline)
+        async with self._call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
+            return await _query(call, machine, read, consistency, left)
 
     @CALLS.declared("status", workers=True, right="read")
-    def status(self) -> NodeStatus:  # type: ignore[empty-body]
+    def status(self) -> NodeStatus:
         """Return the node's status, as `Node.status` does. This needs no quorum."""
 
     astatus = twin(status)

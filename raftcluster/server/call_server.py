@@ -36,14 +36,15 @@ from raftcluster.calls.protocol import (
     END,
     ERROR,
     ITEM,
-    MINOR,
     VALUE,
     VERSION,
     CallRequest,
     describe,
     plain,
 )
-from raftcluster.codec import Value, pack
+from raftcluster.calls.releases import MINOR
+from raftcluster.calls.socket_path import lasting_path
+from raftcluster.codec import Value, pack, unpack_with_surrogates
 from raftcluster.errors import (
     AddressInUse,
     FrameError,
@@ -56,7 +57,7 @@ from raftcluster.errors import (
 from raftcluster.internal import limits
 from raftcluster.internal.aio import AsyncIteration, LoopThread, Mailbox, release_in_forks, repeat, stop_listening
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.request_ids import once
+from raftcluster.internal.request_ids import check_request_id, ids_within
 from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.without_mail import without_mail
 from raftcluster.leases import machine as lease
@@ -122,6 +123,7 @@ class CallServer:
     ) -> None:
         """`name` is for threads and the log. `group` (name or id) may connect besides the owner and root."""
         self.path = os.fspath(path)
+        self._socket_path = lasting_path(path)
         self.about: dict[str, Value] = {}
         """The facts about the node for clients."""
         self._node = node
@@ -133,6 +135,9 @@ class CallServer:
         self._counts: Counter[str] = Counter()
         self._facts_thread = ThreadPoolExecutor(1, thread_name_prefix=self._name)
         self._threads = ThreadPoolExecutor(self.threads, thread_name_prefix=self._name)
+        self._local_threads = ThreadPoolExecutor(self.threads, thread_name_prefix=self._name)
+        """These execute the reads that need no quorum, which therefore never wait behind calls that do."""
+        self._signatures: dict[str, inspect.Signature] = {}
         self._streaming = 0
         self._tasks: set[asyncio.Task[None]] = set()
         """The loop keeps its tasks only weakly."""
@@ -189,7 +194,7 @@ class CallServer:
             self._thread = None
             thread.run(self._shut())
             thread.close()
-            for pool in (self._threads, self._facts_thread):
+            for pool in (self._threads, self._local_threads, self._facts_thread):
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
@@ -221,6 +226,9 @@ class CallServer:
     def asked(self, connection: ClientConnection, message: CallRequest) -> None:
         """Answer a request, now or later."""
         try:
+            if type(message.arguments) is bytes:
+                connection.takes_surrogates = True
+                message = message._replace(arguments=unpack_with_surrogates(message.arguments))
             offered = self._find(message)
             if (shortcut := offered.call.shortcut) is not None:
                 self._counts[shortcut.counter] += 1
@@ -267,9 +275,11 @@ class CallServer:
         if not isinstance(arguments, dict) or not all(type(each) is str for each in arguments):
             raise self._unknown(message)
         method = call.method(offered.owner)
-        signature = inspect.signature(method)
-        if "author" in signature.parameters and not arguments.get("author"):
-            arguments = {**arguments, "author": self.author(connection)}
+        signature = self._signatures.get(call.name) or self._signatures.setdefault(call.name, inspect.signature(method))
+        if call.restrict is not None and not self._is_trusted(connection):
+            arguments = call.restrict(arguments, partial(self._recorded_author, connection))
+        if "author" in signature.parameters:
+            arguments = {**arguments, "author": self._recorded_author(connection, arguments.get("author"))}
         try:
             signature.bind(**arguments)
         except TypeError as error:
@@ -279,6 +289,16 @@ class CallServer:
             if call.run_in_loop is None
             else partial(call.run_in_loop, offered.owner, **arguments)
         )
+
+    def _is_trusted(self, connection: ClientConnection) -> bool:
+        """Return True for root and for the node's own user, who could change the node's files anyway."""
+        return connection.user in (0, os.geteuid())
+
+    def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
+        """Return the author of a change, given the one that the client has named."""
+        if not named:
+            return self.author(connection)
+        return named if self._is_trusted(connection) else f"{named} ({self.author(connection)})"
 
     def _take_shortcut(
         self, connection: ClientConnection, message: CallRequest, shortcut: Shortcut, owner: Any
@@ -324,12 +344,16 @@ class CallServer:
             raise Unavailable(f"more than {WORKER_CALLS} calls of one client", subject=message.method)
         connection.calls += 1
         with contextlib.suppress(RuntimeError):  # Without a new thread, the call waits for an existing one.
-            self._threads.submit(self._execute, connection, message, work)
+            is_read = not self._calls[message.method].call.draws_id
+            is_local = is_read and message.arguments.get("consistency", "local") == "local"
+            (self._local_threads if is_local else self._threads).submit(self._execute, connection, message, work)
 
     def _execute(self, connection: ClientConnection, message: CallRequest, call: Callable[[], Value]) -> None:
         """Execute a call and post its answer. This runs on a thread of the pool."""
         try:
-            with once(message.id) if message.id is not None else contextlib.nullcontext():
+            if message.id is not None:
+                check_request_id(message.id)
+            with ids_within(message.id, "socket"):
                 answer = _Answer(VALUE, self._run(message.method, lambda: plain(call())), ends_call=True)
         except RaftclusterError as error:
             answer = _Answer(ERROR, describe(error), ends_call=True)
@@ -439,7 +463,7 @@ class CallServer:
         self._sweeper.cancel()
         await stop_listening(self._server)
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(self.path)
+            os.unlink(self._socket_path)
         for connection in list(self._connections):
             connection.finish()
         await asyncio.sleep(0)
@@ -503,6 +527,12 @@ class GroupServer(ControlServer):
         """Return the name of the client's user, as the kernel knows it."""
         return _user_name(connection.user)
 
+    def _is_trusted(self, connection: ClientConnection) -> bool:
+        return False
+
+    def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
+        return self.author(connection)
+
     def _find(self, message: CallRequest) -> OfferedCall:
         offered = super()._find(message)
         if not offered.call.is_open_to(self._right):
@@ -531,7 +561,7 @@ class WorkerServer(CallServer):
     """The socket on which a program's other processes call its node. `Worker` is the other side.
 
     The socket's mode is 0600, or 0660 with a `group`. The kernel tells the user id of each client, which becomes the
-    author of its changes.
+    author of its changes. If another user than the node's own and root names an author, the id is recorded beside it.
     """
 
     def __init__(

@@ -61,6 +61,8 @@ class ClientConnection(Receiver):
         self.user = -1
         """The user id of the client's process."""
         self.process = -1
+        self.takes_surrogates = False
+        """True once the client has sent a text with surrogates. It can then read one, too."""
         self.calls = 0
         """The number of unanswered calls that need a thread."""
         self.streams: dict[int, Callable[[int], None]] = {}
@@ -139,7 +141,7 @@ class ClientConnection(Receiver):
         if self._is_0_1:
             self._send_0_1(number, kind, value)
         else:
-            self._send(packed_answer(number, kind, value, self._server.frame_bytes))
+            self._send(packed_answer(number, kind, value, self._server.frame_bytes, may_wrap=self.takes_surrogates))
 
     def send_result(self, number: int, packed: bytes) -> None:
         """Send a VALUE that is packed already."""

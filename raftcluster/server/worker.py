@@ -8,7 +8,6 @@ from collections.abc import Callable
 from uuid import UUID
 
 from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.codec import Value
 from raftcluster.config.worker import WorkerConfig
@@ -22,7 +21,7 @@ from raftcluster.internal.request_ids import from_uuid
 from raftcluster.leases import machine as lease
 from raftcluster.leases.api import Leases
 from raftcluster.leases.remote import WorkerLeaseHost
-from raftcluster.server.api import NodeApi
+from raftcluster.server.api import NodeApi, RemoteProposer
 
 
 class CoreWorker(NodeApi, Closing):
@@ -37,11 +36,16 @@ class CoreWorker(NodeApi, Closing):
         self._patience = patience
         self._connection: NodeConnection | None = None
         self._closed = False
-        self._lock = threading.Lock()
+        self._locks: dict[int, threading.Lock] = {}
         self.config = WorkerConfig(self)
         self._callbacks = Followers()
         self._begin_leases()
         forks.on_fork(self, CoreWorker._on_fork)
+
+    @property
+    def _lock(self) -> threading.Lock:
+        """Each process makes its lock at the first use, because gevent may be patched in after a fork."""
+        return self._locks.setdefault(os.getpid(), threading.Lock())
 
     def _begin_leases(self) -> None:
         self._lease_host = WorkerLeaseHost(self)
@@ -49,7 +53,6 @@ class CoreWorker(NodeApi, Closing):
 
     def _on_fork(self) -> None:
         """Start afresh in the child of a fork, which has none of the parent's threads."""
-        self._lock = threading.Lock()
         self._callbacks = Followers()
         if self._connection is not None:
             self._connection = None
@@ -119,16 +122,7 @@ class CoreWorker(NodeApi, Closing):
 
         `callback(value, error)` gets the result or the error. It runs on the connection's thread, so it must not block.
         """
-        connection = self.connection()
-
-        def on_answer(kind: int, value: Value) -> None:
-            if kind == VALUE:
-                callback(value, None)
-            else:
-                callback(None, self.error(connection, "propose", value))
-
-        arguments = {"machine": machine, "command": command, "deadline": deadline}
-        connection.send(self.outgoing("propose", arguments, from_uuid(id)), on_answer)
+        RemoteProposer(self).submit(machine, command, callback, id=from_uuid(id), deadline=deadline)
 
     def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
         """Call `callback` whenever the leader changes, as `Node.on_leader` does.
@@ -167,7 +161,9 @@ class CoreWorker(NodeApi, Closing):
                 if self._closed:
                     raise Unavailable("the worker was closed", subject=self.path)
                 if self._connection is None:
-                    self._connection = NodeConnection(self.path, reconnects=True, frame_bytes=limits.WORKER_FRAME_BYTES)
+                    self._connection = NodeConnection(
+                        self._socket_path, reconnects=True, frame_bytes=limits.WORKER_FRAME_BYTES
+                    )
                 connection = self._connection
         return connection
 

@@ -37,6 +37,23 @@ def gateway(tmp_path: Path) -> Iterator[Gateway]:
         yield node
 
 
+@pytest.mark.parametrize(("has_node", "code"), [(False, 250), (True, 451)], ids=["before its node", "after an error"])
+def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> None:
+    (port,) = free_ports(1)
+    with testing.Cluster(1, mail=False) as cluster:  # A node without mail refuses each check.
+        path = cluster.worker(0).path if has_node else str(tmp_path / "absent.sock")
+        child = started("smtpd", tmp_path, path, f"127.0.0.1:{port}", str(tmp_path / "mail"))
+        try:
+            with smtplib.SMTP("127.0.0.1", port, timeout=60) as smtp:
+                smtp.ehlo()
+                smtp.send(b"MAIL FROM:<j\xfcrgen@example.net>\r\n")
+                assert smtp.getreply()[0] == 250
+                assert smtp.rcpt("box@example.test")[0] == code
+        finally:
+            child.kill()
+            child.wait()
+
+
 def test_smtpd_has_the_client_come_back_and_follows_the_configuration(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("smtpd", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(tmp_path / "mail"))

@@ -307,22 +307,21 @@ def test_the_type_of_a_field_changes_while_the_cluster_runs(load: Load) -> None:
         assert new["a"] == new_value
         assert_not_enabled(lambda: new.set("refused", new_value))
         assert old.pop("a") == old_value
-        with pytest.raises(raftcluster.OutcomeUnknown):
-            new.pop("b")
-        assert "b" not in new
-        page.save(cluster.worker(0), "before", new_value)
+        assert_not_enabled(lambda: new.pop("b"))
+        assert new.delete("b")
+        old["before"] = old_value
         assert page.Contacts(cluster[2], deadline=SECONDS)["before"] == old_value
 
         restart(2, page.contacts_migration)
         eventually(lambda: all(cluster[number].schemas()["contacts"] == 2 for number in range(3)))
         assert new.pop("c") == new_value
-        page.save(cluster[0], "after", new_value)
+        new["after"] = new_value
         assert_not_enabled(lambda: old.set("refused", old_value))
         assert old["before"] == old_value
         with pytest.raises(raftcluster.Rejected, match="from version 2"):
             old["after"]
-        with pytest.raises(raftcluster.OutcomeUnknown):
-            old.pop("d")
+        assert_not_enabled(lambda: old.pop("d"))
+        assert old.delete("d")
 
         restart(1, page.Contacts2())
         contacts = page.Contacts2(cluster[1], deadline=SECONDS)

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import hashlib
+import multiprocessing
 import os
+import threading
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
+from queue import SimpleQueue
 
 import pytest
 
 from raftcluster import LeaseHeld, Node, Rejected, Worker, once
+from raftcluster.internal import request_ids
 from raftcluster.objects import Counter, Queue
 from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -209,3 +216,83 @@ def test_a_retry_that_need_not_upload_its_value_gets_the_first_result(host: Host
             revisions.append(host.config.set(f"large/{name}", value))
             assert Runs(host).add(1, name) == 1
     assert revisions[0] == revisions[1]
+
+
+def test_a_text_is_the_id_that_its_hash_is(host: Host, name: str) -> None:
+    for request in (f"<{name}@example.net>", hashlib.sha256(f"<{name}@example.net>".encode()).digest()[:16]):
+        with once(request):
+            assert Runs(host).add(1, name) == 1
+    with pytest.raises(Rejected, match="an empty text"), once(""):
+        pass
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_the_ids_end_at_a_fork(cluster: Cluster, name: str) -> None:
+    runs = Runs(cluster.worker(0))
+    with once(name):
+        for _ in range(2):
+            child = multiprocessing.get_context("fork").Process(target=runs.add, args=(1, name))
+            child.start()
+            child.join()
+        assert runs.add(1, name) == 3
+
+
+def test_the_ids_end_with_the_block(host: Host, name: str) -> None:
+    async def attempt() -> int:
+        with once(name):
+            task = asyncio.create_task(Runs(host).aadd(1, name))
+        return await task
+
+    assert [asyncio.run(attempt()) for _ in range(2)] == [1, 2]
+
+
+def test_a_call_keeps_its_id_if_its_task_leaves_the_block_first(cluster: Cluster, name: str, monkeypatch) -> None:
+    config = cluster[0].config
+    left = threading.Event()
+    monkeypatch.setattr(config._typed, "check", lambda changes: left.wait())
+
+    async def attempt() -> None:
+        with suppress(TimeoutError), once(name):
+            await asyncio.wait_for(config.aset(name, 1), 0.01)
+        left.set()
+
+    asyncio.run(attempt())
+    first = eventually(lambda: config.entry(name))
+    with once(name):
+        assert config.set(name, 1) == first.revision
+
+
+@pytest.mark.parametrize("has_own_block", [False, True])
+def test_tasks_that_share_a_block_are_told_the_cure(host: Host, name: str, has_own_block: bool, caplog) -> None:
+    async def count(user: str) -> None:
+        with once(f"{name}/{user}") if has_own_block else nullcontext():
+            await Runs(host).aadd(1, name)
+
+    async def attempt() -> None:
+        with once(name):
+            await asyncio.gather(count("anna"), count("ben"))
+
+    request_ids._warnings._logged_at.clear()
+    asyncio.run(attempt())
+    assert ("Give each its own block" in caplog.text) != has_own_block
+
+
+@pytest.mark.parametrize("changes", [0, 1])
+def test_a_repeated_rollback_has_its_first_result(host: Host, name: str, changes: int) -> None:
+    revision = host.config.set(f"{name}/a", 0)
+    for _ in range(changes):
+        host.config.set(f"{name}/a", 1)
+    results = []
+    for _ in range(2):
+        with once(name):
+            results.append([host.config.rollback(revision, name), host.config.set(f"{name}/b", 2)])
+    assert results[0] == results[1]
+    assert host.config.get(f"{name}/b") == 2
+
+
+def test_submit_counts_once(host: Host, name: str) -> None:
+    results = SimpleQueue()
+    for _ in range(2):
+        with once(name):
+            host.submit("runs", ["add", {"key": name}], lambda *outcome: results.put(outcome))
+        assert results.get(timeout=60) == (1, None)

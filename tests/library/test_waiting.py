@@ -15,8 +15,8 @@ import pytest
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
 from raftcluster.calls.remote_lines import CHANGES
 from raftcluster.events.system_log import SystemLog
+from raftcluster.internal.call_slots import CALLS_AT_ONCE
 from raftcluster.internal.lines import POLL_SECONDS, Lines, Outlook
-from raftcluster.internal.read_slots import READS_AT_ONCE
 from raftcluster.objects import Delivery, Dict, Queue, read
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows
@@ -161,7 +161,7 @@ def test_waiters_who_can_all_be_served_leave_room_for_other_reads() -> None:
 
     run_without_threads(work)
     assert len(crowds) == 200
-    assert 1 < max(crowds) <= READS_AT_ONCE // 2
+    assert 1 < max(crowds) <= CALLS_AT_ONCE // 2
 
 
 def test_many_watches_and_reads_take_no_thread(host: Node | Worker) -> None:
@@ -317,7 +317,7 @@ def test_a_task_that_is_cancelled_while_it_is_served_keeps_nothing(
     asyncio.run(cancel_when_sent(lease._host, lease.aacquire))
     assert not lease.held
     assert host.lease.list() == []
-    sender = host.objects.runtime if isinstance(host, Node) else host
+    sender = host.objects.runtime if isinstance(host, Node) else jobs._context._typed_proposer("take")
     asyncio.run(cancel_when_sent(sender, lambda: jobs.aget(lifetime=3600)))
     assert jobs.take() == Delivery(1, ident, 2)
     assert jobs.acknowledge(ident)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -167,6 +168,7 @@ def test_a_lone_voter_that_was_given_up_accepts_nothing_and_its_mail_keeps_its_e
 
 def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instead(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
+    first_recovery = split.nodes[0].facts["recovered_from"]["decided_at"]
     (held,) = (split.path(1) / "quarantine").iterdir()
     split.stop(0)
     split.stop(1)
@@ -174,8 +176,13 @@ def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instea
         hold(split.start(1), message("refused"))
 
     split.stop(1)
+    eventually(lambda: int(time.time()) > first_recovery)  # The times of recoveries are whole seconds.
     backup.recover(split.path(1), confirm="test")
     kept = split.start(1)
-    split.start(0)
+    earlier = split.start(0)
+    eventually(lambda: "mx1 was recovered after mx0" in earlier.status()["alarms"].get("other-cluster", ""))
+    with pytest.raises(Unavailable, match="accepts no changes, because mx1 was recovered"):
+        earlier.config.set("split", 1)
+    assert "ssh mx1 raftcluster invite mx0" in eventually(lambda: earlier.status()["next_step"])["command"]
     assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
     assert move(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]

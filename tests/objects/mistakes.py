@@ -6,7 +6,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 from dataclasses import dataclass
 from typing import assert_type
 
-from raftcluster import Node, Rejected, Worker
+from raftcluster import Client, Node, Rejected, Worker
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -89,3 +89,10 @@ def ready_made(users: Users, jobs: Jobs) -> None:
     jobs.ack(1)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
     if delivery := jobs.take():
         assert_type(delivery.item, str)
+
+
+async def with_wrong_fields(worker: Worker, client: Client) -> None:
+    assert_type(worker.config.set("a/b", 1), int)
+    assert_type((await worker.notifications.alist())[0]["position"], int)
+    print(worker.quarantine.settings().retention)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(client.members.get("mx1")["adress"])  # type: ignore[typeddict-item]  # pyright: ignore[reportGeneralTypeIssues]

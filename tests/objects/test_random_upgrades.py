@@ -1,5 +1,7 @@
 """Random rolling upgrades of generated classes: each acknowledged write reads back whole, and the replicas are equal.
 
+A value that passes between the versions is converted exactly once, or the call is refused before it changes anything.
+
 `SEED=100 SCALE=50 ./run test -s tests/objects/test_random_upgrades.py` runs the 50 seeds from 100 on.
 """
 
@@ -12,7 +14,7 @@ from random import Random
 import pytest
 
 from raftcluster import Migration, Rejected
-from raftcluster.objects import Dict, command
+from raftcluster.objects import Dict, Queue, command
 from raftcluster.testing import Cluster
 from tests.objects.generated_classes import Changing, Sample, changing_type
 from tests.objects.hosts import ObjectHost
@@ -120,4 +122,93 @@ def test_every_acknowledged_write_reads_back_whole(seed):
             for pair in pairs:
                 found = dict(pair.new(node, deadline=PATIENT).items())
                 assert found == {key: sample.new for key, sample in pair.rows.items()}
+    print(dict(sorted(cases.items())))
+
+
+class Travelling:
+    """A dict and a queue in two versions. Each value has a number, to which `upgrade=` adds 1, if there is one."""
+
+    def __init__(self, name: str, random: Random, *, is_converted: bool) -> None:
+        self.values = random.choice(pairs_of(random)).values
+        self.conversions = int(is_converted)
+        self.samples: list[Sample] = []
+        old_type = tuple[self.values.old, int]
+        new_type = tuple[self.values.new, int]
+
+        def convert(old):
+            value, number = old
+            return next(each.new for each in self.samples if each.old == value), number + 1
+
+        convert.__annotations__ = {"old": old_type}
+        upgrade = {1: convert} if is_converted else {}
+
+        class OldRows(Dict[int, old_type], name=f"{name}_rows"): ...
+
+        class NewRows(Dict[int, new_type], name=f"{name}_rows", version=2, upgrade=upgrade): ...
+
+        class OldJobs(Queue[old_type], name=f"{name}_jobs"): ...
+
+        class NewJobs(Queue[new_type], name=f"{name}_jobs", version=2, upgrade=upgrade): ...
+
+        self.classes = {1: (OldRows, OldJobs), 2: (NewRows, NewJobs)}
+
+    def try_call(self, random: Random, node, host, running: int) -> str:
+        """Store a value through the running version, and make a random call for it through a random version."""
+        sample = self.values.sample()
+        while running == 1 and not sample.is_old:
+            sample = self.values.sample()
+        self.samples = [sample]
+        right = {1: (sample.old, 0), 2: (sample.new, self.conversions)}
+        stored, waiting = (each(node, deadline=PATIENT) for each in self.classes[running])
+        stored[0] = right[running]
+        job = waiting.put(right[running])
+
+        caller = random.choice([1, 2])
+        rows, jobs = (each(host, deadline=PATIENT) for each in self.classes[caller])
+        calls = {
+            "pop": lambda: rows.pop(0),
+            "batch": lambda: pop_in_batch(rows),
+            "get": lambda: jobs.get(wait=PATIENT).item,
+            "setdefault": lambda: rows.setdefault(0, right[caller]),
+            "write back": lambda: rows.set(0, rows[0]),
+        }
+        name = random.choice(list(calls))
+        results = []
+        refusal = refusal_of(lambda: results.append(calls[name]()))
+        if refusal is not None:
+            assert caller != running, refusal
+            assert caller < running or self.conversions, f"{name} was refused without need: {refusal}"
+            assert waiting.take().attempt == 1
+        if refusal is not None or name == "write back":
+            assert stored[0] == right[running], name
+        else:
+            assert results == [right[caller]], name
+        assert jobs.acknowledge(job), "a call without values is never refused"
+        return f"version {caller} at {running}, {'refused' if refusal else 'done'}"
+
+
+def pop_in_batch(rows):
+    batch = rows.pop.batch()
+    batch.add(0)
+    (outcome,) = batch.call()
+    if isinstance(outcome, Rejected):
+        raise outcome
+    return outcome
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_value_is_converted_once_or_the_call_changes_nothing(seed):
+    print(f"SEED={seed}")
+    random = Random(seed)
+    objects = [Travelling(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]
+    versions = [pair for each in objects for pair in zip(each.classes[1], each.classes[2], strict=True)]
+    migrations = [Migration(old=old(), new=new()) for old, new in versions]
+    cases: Counter[str] = Counter()
+    with Cluster(2, *(old for old, _ in versions), mail=False, replay=False) as cluster:
+        for number, program, running in [(0, migrations, 1), (1, migrations, 2), (0, [new for _, new in versions], 2)]:
+            cluster.stop(number)
+            cluster.start(number, *program)
+            for _ in range(2 * WRITES_PER_STEP):
+                host = random.choice([*cluster, cluster.worker(0), cluster.worker(1)])
+                cases[random.choice(objects).try_call(random, cluster[0], host, running)] += 1
     print(dict(sorted(cases.items())))

@@ -418,7 +418,7 @@ def test_checks_follow_the_last_settings_while_the_node_is_down(node: LocalNode,
 
 def test_calls_without_a_node_raise_not_running(tmp_path: Path) -> None:
     with Worker(tmp_path / "none.sock", patience=0.1) as worker:
-        for call in (worker.config.keys, lambda: worker.greylist.check(**MAIL), worker.about):
+        for call in (worker.config.keys, worker.about):
             with pytest.raises(NotRunning, match=r"none\.sock") as raised:
                 call()
             assert isinstance(raised.value, Unavailable), "a loop that retries catches it"

@@ -79,6 +79,8 @@ CLI_IMPORTS = (
     "raftcluster",
     "raftcluster.assembly.client",
     "raftcluster.assembly.defaults",
+    "raftcluster.calls.releases",
+    "raftcluster.calls.results",
     "raftcluster.config.limits",
     "raftcluster.errors",
     "raftcluster.extension",
@@ -92,7 +94,7 @@ CLI_IMPORTS = (
 )
 """The command line uses the public API only, the limits of what it reads, and the escaping of what mail says.
 
-It also asks the library why a node does not run.
+It also asks the library why a node does not run, and knows the types of a client's results and errors.
 """
 
 STATE_MACHINES = {

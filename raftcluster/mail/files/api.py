@@ -22,6 +22,7 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare
@@ -116,6 +117,7 @@ class SharedFiles:
             )
         return alarms
 
+    @draws_one_id
     def put(
         self,
         name: str,
@@ -189,6 +191,7 @@ class SharedFiles:
                 return found
         raise _no_file(name, "" if revision is None else f" at revision {revision}")
 
+    @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
         """Stop sharing a file. The hosts keep their copies, since Postfix defers mail when a table is missing.
 
@@ -219,6 +222,7 @@ class SharedFiles:
         found = [_row(each) for prefix in self._prefixes(name) for each in self._config.log(prefix, limit=limit)]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
+    @draws_one_id
     def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRow]:
         """Restore files as they were at a revision, together with the hosts' own versions, in one transaction.
 

@@ -5,8 +5,18 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.results import (
+    ConfigVersionDict,
+)
 from raftcluster.codec import Value
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.files import content, limits, source
+from raftcluster.mail.results import (
+    FileChangeDict,
+    FileHostDict,
+    FileRowDict,
+    HostResultDict,
+)
 
 CALLS: Final = CallTable()
 
@@ -27,11 +37,12 @@ class RemoteFiles(ApiPart):
     describe_doubts = staticmethod(source.describe_doubts)
 
     @CALLS.declared("files.put", right="change")
-    def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> Value:
+    @draws_one_id
+    def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> FileChangeDict:
         """Store a text, or the result of `pack`."""
 
     @CALLS.declared("files.get", right="change")
-    def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> Value:
+    def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersionDict:
         """The stored version of a file."""
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
@@ -41,27 +52,29 @@ class RemoteFiles(ApiPart):
         return {**version, "text": text}
 
     @CALLS.declared("files.remove", right="change")
-    def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
         """Stop sharing a file."""
 
     @CALLS.declared("files.log", right="change")
-    def log(self, name: str = "", *, limit: int = 100) -> Value:
+    def log(self, name: str = "", *, limit: int = 100) -> list[FileRowDict]:
         """The latest changes."""
 
     @CALLS.declared("files.rollback", right="change")
-    def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> Value:
+    @draws_one_id
+    def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRowDict]:
         """Restore one file or all."""
 
     @CALLS.declared("files.results", _results, right="change")
     def results(
         self, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
-    ) -> Value:
+    ) -> list[HostResultDict]:
         """Wait for each host's result of a change."""
 
     @CALLS.declared("files.stored", right="change")
-    def stored(self) -> Value:
+    def stored(self) -> list[FileRowDict]:
         """The files, without their text."""
 
     @CALLS.declared("files.hosts", right="change")
-    def hosts(self) -> Value:
+    def hosts(self) -> list[FileHostDict]:
         """The state of each member's folder."""

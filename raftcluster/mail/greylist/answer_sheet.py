@@ -37,12 +37,17 @@ def check_types(mail: object) -> None:
         raise invalid("pool", mail.pool, "leave it out: the node finds the pool")
 
 
+def check_valid(mail: Mail) -> None:
+    """Raise `Rejected` for a mail that can have no verdict."""
+    check_types(mail)
+    network_of(mail.client, 32, 128)
+    normal_recipient(mail.recipient)
+
+
 def check_mail(mail: Mail, place: int) -> None:
     """Raise `Rejected` if the mail at `place` of a list can never be checked."""
     try:
-        check_types(mail)
-        network_of(mail.client, 32, 128)
-        normal_recipient(mail.recipient)
+        check_valid(mail)
     except Rejected as error:
         raise Rejected(f"mails[{place}]: {error.message}", subject=error.subject, remedy=error.remedy) from None
 

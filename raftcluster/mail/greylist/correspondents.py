@@ -17,6 +17,7 @@ from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.greylist.addresses import mailbox_of, plain_address
 from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.machine.machine import NAME
@@ -52,6 +53,7 @@ class Correspondents:
     def __init__(self, host: Host, decider: Decider) -> None:
         self._host, self._decider = host, decider
 
+    @draws_one_id
     def add(self, mails: Outgoing) -> int:
         """Store the recipients of outgoing mails as correspondents of their senders, on all nodes.
 
@@ -98,6 +100,7 @@ class Correspondents:
         except RaftclusterError as error:
             _on_result(None, error)
 
+    @draws_one_id
     def load(self, postfix_log: BufferedIOBase) -> int:
         """Read a log of Postfix to its end, and `add` the outgoing mail in it.
 

@@ -17,6 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.request_ids import draws_one_id, outside_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import record_file
 from raftcluster.mail.greylist.idn import spellings_of
@@ -120,6 +121,7 @@ class Records:
 
     apage = twin(page)
 
+    @draws_one_id
     def forget(
         self, /, *, author: str = "", reason: str = "", deadline: float = SWEEP_SECONDS, **named: str | None
     ) -> dict[str, Value]:
@@ -163,7 +165,8 @@ class Records:
                 raise Unavailable(
                     "not all is forgotten yet", subject=str(selection), remedy="it goes on by itself with the mail"
                 )
-            self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
+            with outside_once():  # A repetition needs fewer sweeps.
+                self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
 
     def header(self) -> dict[str, Value]:
         """The values in the first line of an export."""
@@ -193,6 +196,7 @@ class Records:
         """
         return exported(self.header(), self.page, form)
 
+    @draws_one_id
     def load(
         self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
     ) -> dict[str, Value]:
@@ -218,6 +222,7 @@ class Records:
 
     aload = twin(load)
 
+    @draws_one_id
     def put(self, rows: list[list[Value]], why: list[Value] | None = None) -> list[int]:
         """Merge up to 500 records, each [key, 0, row]. Return the numbers of joined, expired and forgotten ones.
 
@@ -228,6 +233,7 @@ class Records:
 
     aput = twin(put)
 
+    @draws_one_id
     def put_clients(self, rows: list[list[Value]]) -> list[int]:
         """Merge up to 500 records of clients [key, row]. Returns the same as `put`."""
         return self._host.propose(NAME, ["clients", rows])  # type: ignore[no-any-return]

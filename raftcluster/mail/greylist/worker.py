@@ -1,30 +1,38 @@
 """The greylist in a worker, which adds checks to the calls of `remote`.
 
 A check always returns a verdict, as `Greylist.check` does. While the node is down, the last known value of the setting
-`on_unavailable` decides. A check with an `instance` counts once, however often it is repeated.
+`on_unavailable` decides, and mail passes if the worker has never reached its node. A check with an `instance`
+counts once, however often it is repeated.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
+import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
-from raftcluster.calls.node_connection import NodeConnection, OutgoingCall
+from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection, OutgoingCall
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
-from raftcluster.errors import MissingPrivilege, RaftclusterError
+from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
-from raftcluster.mail.greylist.answer_sheet import AnswerSheet, check_mail, check_types, to_mails
+from raftcluster.internal.flags import Flag
+from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.mail.greylist.answer_sheet import AnswerSheet, check_mail, check_types, check_valid, to_mails
 from raftcluster.mail.greylist.batches import OnAnswers, answer_one
 from raftcluster.mail.greylist.decider import CANNOT_DECIDE
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
 from raftcluster.mail.greylist.verdict import Verdict, undecided
+
+_UNSENT: Final = (Unavailable, FrameError)
+"""A check is not sent if too many calls are pending, or if it is larger than a frame."""
+_warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 
 
 class WorkerGreylist(RemoteGreylist):
@@ -56,18 +64,22 @@ class WorkerGreylist(RemoteGreylist):
         The arguments are those of `Greylist.check`.
 
         Returns:
-            The verdict. If the node is down or does not answer in time, the verdict is `degraded`, and follows the last
-            known value of the setting `on_unavailable`. With `local`, the mail then passes.
+            The verdict. If the node is down or does not answer in time, or too many calls are pending, the verdict is
+            `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local`, and if the
+            worker has never reached its node, the mail passes.
 
         Raises:
             Rejected: The client is no IP address, the recipient is empty, an argument has the wrong type, or the caller
                 is a callback on the connection's thread.
-            Unavailable: The worker is closed, or too many of its calls are pending.
-            NotRunning, MissingPrivilege: The worker has never reached its node, and so knows no `on_unavailable`.
+            Unavailable: The worker is closed.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
-        return self._verdict(connection, recipient, *connection.wait(self._outgoing(fields, deadline)))
+        try:
+            kind, value = connection.wait(self._outgoing(fields, deadline))
+        except _UNSENT as error:
+            return _without_node(connection, _to_mail(fields), error)
+        return self._verdict(connection, fields, kind, value)
 
     async def acheck(
         self,
@@ -85,7 +97,11 @@ class WorkerGreylist(RemoteGreylist):
         """Do the same as `check`, from asyncio. Up to `limits.WORKER_PENDING` calls may be pending at once."""
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
-        return self._verdict(connection, recipient, *await connection.await_(self._outgoing(fields, deadline)))
+        try:
+            kind, value = await connection.await_(self._outgoing(fields, deadline))
+        except _UNSENT as error:
+            return _without_node(connection, _to_mail(fields), error)
+        return self._verdict(connection, fields, kind, value)
 
     def submit(
         self,
@@ -118,7 +134,7 @@ class WorkerGreylist(RemoteGreylist):
 
         def on_answer(kind: int, value: Value) -> None:
             try:
-                verdict = self._verdict(connection, recipient, kind, value)
+                verdict = self._verdict(connection, fields, kind, value)
             except RaftclusterError as error:
                 callback(None, error)
             else:
@@ -139,14 +155,14 @@ class WorkerGreylist(RemoteGreylist):
         Raises:
             Rejected: A mail is invalid, there are more mails than may ever be pending, or the caller is a callback on
                 the connection's thread. No mail was checked.
-            Unavailable: The worker is closed, or the mails do not fit beside its pending calls.
-            NotRunning, MissingPrivilege: The worker has never reached its node, and so knows no `on_unavailable`.
+            Unavailable: The worker is closed.
         """
-        self._client.connection().check_may_wait()
-        done = threading.Event()
+        connection = self._client.connection()
+        connection.check_may_wait()
+        done = Flag()
         sheet = self._submit_all(mails, done.set, deadline)
-        done.wait()
-        return sheet.verdicts()
+        done.wait(deadline + GRACE_SECONDS)
+        return sheet.verdicts(lambda mail: _without_node(connection, mail, connection.overdue_error(CHECK)))
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Do the same as `check_many`, from asyncio."""
@@ -177,13 +193,16 @@ class WorkerGreylist(RemoteGreylist):
         """
         mails = to_mails(mails)
         check_deadline(deadline)
-        self._client.connection().check_room(len(mails))
+        connection = self._client.connection()
+        connection.check_room(len(mails))
         for place, mail in enumerate(mails):
             try:
                 check_types(mail)
                 arguments = mail._asdict()
                 del arguments["pool"]
                 self.submit(partial(answer_one, callback, place), **arguments, deadline=deadline)
+            except _UNSENT as error:
+                callback((place,), (_undecided(connection, mail, error),))
             except RaftclusterError as error:
                 callback((place,), (error,))
 
@@ -191,7 +210,11 @@ class WorkerGreylist(RemoteGreylist):
         sheet = AnswerSheet(to_mails(mails), on_done)
         for place, mail in enumerate(sheet.mails):
             check_mail(mail, place)
-        self.submit_many(sheet.put, sheet.mails, deadline=deadline)
+        connection = self._client.connection()
+        try:
+            self.submit_many(sheet.put, sheet.mails, deadline=deadline)
+        except Unavailable as error:
+            sheet.put(range(len(sheet.mails)), [_without_node(connection, mail, error) for mail in sheet.mails])
         return sheet
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
@@ -203,23 +226,40 @@ class WorkerGreylist(RemoteGreylist):
         fields.append(deadline)
         if not is_check(fields):
             check_deadline(deadline)
-            check_types(Mail(fields[0], fields[3], fields[1], fields[2], *fields[4:8]))
+            check_types(_to_mail(fields))
         return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline))
 
-    def _verdict(self, connection: NodeConnection, recipient: str | bytes, kind: int, value: Value) -> Verdict:
+    def _verdict(self, connection: NodeConnection, fields: list[Value], kind: int, value: Value) -> Verdict:
         if kind == VALUE:
             known, verdict = self._last
             if verdict is None or known != value:
                 verdict = Verdict(*value)
                 self._last = value, verdict
             return verdict
-        if not isinstance(value, (*CANNOT_DECIDE, MissingPrivilege)) or not _has_fallback(connection):
+        if not isinstance(value, (*CANNOT_DECIDE, MissingPrivilege, FrameError)):
             raise self._client.error(connection, CHECK.name, value)
-        assert connection.about is not None
-        action, delay, text = connection.about["without"]
-        return undecided(action, value.code, delay, connection.about.get("text", text), recipient)
+        return _without_node(connection, _to_mail(fields), value)
 
 
-def _has_fallback(connection: NodeConnection) -> bool:
-    """Return True if the node has said how to answer while it is down. The node of a cluster without mail does not."""
-    return connection.about is not None and "without" in connection.about
+def _to_mail(fields: list[Value]) -> Mail:
+    client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, *_ = fields
+    return Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
+
+
+def _without_node(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
+    """Return the verdict for a check that the node has not decided, unless the node would have refused it."""
+    if connection.about is not None and "without" not in connection.about:  # The cluster has no mail.
+        raise error
+    check_valid(mail)
+    return _undecided(connection, mail, error)
+
+
+def _undecided(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
+    if mail.authenticated:
+        return Verdict(action="pass", reason="authenticated")
+    about = connection.about or {}
+    if "without" not in about:
+        _warnings.warning(f"mail passes without greylisting, because this worker has never reached its node: {error}")
+        return Verdict(action="pass", reason=error.code, degraded=True)
+    action, delay, text = about["without"]
+    return undecided(action, error.code, delay, about.get("text", text), mail.recipient)

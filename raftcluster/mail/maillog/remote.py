@@ -8,9 +8,9 @@ from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.items import Items
 from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import RemoteCursor
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
 from raftcluster.internal.aio import Idle, twin
 from raftcluster.mail.maillog.merge import Batch, LineBatch
 
@@ -21,7 +21,7 @@ class RemoteMailLog(ApiPart):
     """`Node.maillog` in another process, for decisions of its own protections."""
 
     @CALLS.declared("maillog.write", workers=True)
-    def write(self, /, category: str, action: str, **about: str | bytes) -> Value:
+    def write(self, /, category: str, action: str, **about: str | bytes) -> None:
         """See `MailLog.write`, which lists the other arguments."""
 
     awrite = twin(write)
@@ -63,8 +63,8 @@ class LogCursor(RemoteCursor):
         """See `Cursor`."""
         try:
             return super().fetch()
-        except Rejected as error:
-            if error.subject != _LINES.name:
+        except NodeTooOld:
+            if self._call is _PARSED:
                 raise
         self._call = _PARSED
         self._received.clear()

@@ -21,6 +21,7 @@ from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
+from raftcluster.internal.flags import Doorbell
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
 from raftcluster.mail.maillog.files import Appender
@@ -82,7 +83,7 @@ class MailLogWriter(Background):
         self._sync_error = ""
         self._logged_at = 0.0
         self._settings = settings
-        self._woken = False
+        self._bell = Doorbell(self._wake_thread)
         self._synced = threading.Condition()
         self._next_sync = self._next_check = self._next_retain = 0.0
         self._has_space = True
@@ -112,9 +113,7 @@ class MailLogWriter(Background):
         if not room:
             return
         self._queue.extend(entries[:room])
-        if not self._woken:
-            self._woken = True
-            self._wake_thread()
+        self._bell.ring()
 
     def configure(self, settings: MailLogSettings) -> None:
         """Use other settings from now on."""
@@ -134,7 +133,7 @@ class MailLogWriter(Background):
             try:
                 self.start()
             except RuntimeError as error:  # The system has no more threads; the next `put` tries again.
-                self._woken = False
+                self._bell.answer()
                 self._on_error(str(error))
         self._wake.set()
 
@@ -149,7 +148,7 @@ class MailLogWriter(Background):
 
     def _step(self) -> float:
         self._closed.wait(GATHER_SECONDS)
-        self._woken = False  # This comes before the queue is read, so that a later `put` wakes the thread again.
+        self._bell.answer()
         self._check()
         self._drain()
         if time.monotonic() >= self._next_sync:

@@ -25,7 +25,7 @@ from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import by_code, check_text, milliseconds
-from raftcluster.internal.request_ids import exempt_from_once, outside_once
+from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
@@ -482,6 +482,7 @@ class Quarantine:
 
     aheaders = twin(headers)
 
+    @draws_one_id
     def export(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bytes:
         """Return a message as it was captured, once the audit trail has recorded who reads it.
 
@@ -559,6 +560,7 @@ class Quarantine:
 
     asettings_after = twin(settings_after)
 
+    @draws_one_id
     def configure(
         self,
         changes: Mapping[str, Value],
@@ -587,6 +589,7 @@ class Quarantine:
 
     aconfigure = twin(configure)
 
+    @draws_one_id
     def release(
         self,
         id: str,
@@ -684,6 +687,7 @@ class Quarantine:
 
     arelease = twin(release)
 
+    @draws_one_id
     def release_alone(self, id: str, number: int, *, author: str = "", again: bool = False) -> RecipientState:
         """Deliver a held message to one of its recipients, even if the cluster has no quorum.
 
@@ -746,6 +750,7 @@ class Quarantine:
         advice = f"if that cannot wait, an administrator can release it at this host with: {command}"
         return Unavailable(error.message, subject=error.subject, remedy="; ".join(filter(None, [error.remedy, advice])))
 
+    @draws_one_id
     def discard(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bool:
         """Remove a message from the quarantine. The program deletes its own copy of the message.
 
@@ -799,6 +804,7 @@ class Quarantine:
 
     aselect = twin(select)
 
+    @draws_one_id
     def release_many(
         self, ids: Sequence[str], *, recipient: str = "", malware: bool = False, author: str = ""
     ) -> Sequence[ReleaseOutcome]:
@@ -846,6 +852,7 @@ class Quarantine:
         except RaftclusterError as error:
             return "failed", str(error)
 
+    @draws_one_id
     def discard_many(
         self, ids: Sequence[str], *, author: str = "", reason: str = "", deadline: float = core_limits.CALL_SECONDS
     ) -> Discarded:

@@ -62,7 +62,8 @@ class LmtpReceiver:
             raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
         self._listener, self._hold = sockets.listen(address), hold
         self.address = sockets.bound(self._listener)
-        self._loop, self._stop = asyncio.new_event_loop(), asyncio.Event()
+        self._loop = asyncio.SelectorEventLoop()
+        self._stop = asyncio.Event()
 
     def start(self) -> None:
         """Begin to accept messages."""

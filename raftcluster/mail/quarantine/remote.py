@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.codec import Value
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import KINDS
+from raftcluster.mail.results import (
+    CensusPageDict,
+    DiscardedDict,
+    FoundMessageDict,
+    ListingDict,
+    MessageDetailsDict,
+    QuarantineSettingsDict,
+    QuarantineUsageDict,
+    RecipientStateDict,
+    ReleaseOutcomeDict,
+    SearchPageDict,
+    SelectionPageDict,
+)
 
 CALLS: Final = CallTable(KINDS)
 _BLOCK_BYTES: Final = 64 * KIB
@@ -23,7 +37,7 @@ def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
 
 def _to_capture(quarantine: Any, arguments: dict[str, Any]) -> dict[str, Value]:
     """The id is chosen here, so that a repeated call stores the envelope once."""
-    chosen = {"id": arguments.get("id") or quarantine.new_id()}
+    chosen = {"id": quarantine.new_id() if arguments.get("id") is None else arguments["id"]}
     return {**arguments, "envelope": arguments["envelope"].values(), **chosen}
 
 
@@ -43,34 +57,60 @@ def _copies(extension: Any, *, id: str) -> Value:
 class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node seals the envelopes, and keeps the key for that."""
 
-    list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
-    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
-    describe, adescribe = CALLS.call("quarantine.describe", Quarantine.describe, right="change")
+    list, alist = CALLS.call("quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change")
+    search, asearch = CALLS.call(
+        "quarantine.search", Quarantine.search, returns=Returns[SearchPageDict], right="change"
+    )
+    describe, adescribe = CALLS.call(
+        "quarantine.describe", Quarantine.describe, returns=Returns[FoundMessageDict], right="change"
+    )
     is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
-    show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
-    headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
-    export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
-    release, arelease = CALLS.call("quarantine.release", Quarantine.release, repeatable=False, right="change")
+    show, ashow = CALLS.call("quarantine.show", Quarantine.show, returns=Returns[MessageDetailsDict], right="change")
+    headers, aheaders = CALLS.call(
+        "quarantine.headers", Quarantine.headers, returns=Returns[builtins.list[builtins.list[str]]], right="change"
+    )
+    export, aexport = CALLS.listed(
+        "quarantine.export", Quarantine.export, _exported, returns=Returns[bytes], workers=False, to_result=b"".join
+    )
+    release, arelease = CALLS.call(
+        "quarantine.release", Quarantine.release, returns=Returns[RecipientStateDict], repeatable=False, right="change"
+    )
     release_alone, arelease_alone = CALLS.call(
-        "quarantine.release_alone", Quarantine.release_alone, repeatable=False, workers=False
+        "quarantine.release_alone",
+        Quarantine.release_alone,
+        returns=Returns[RecipientStateDict],
+        repeatable=False,
+        workers=False,
     )
     discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
-    select, aselect = CALLS.call("quarantine.select", Quarantine.select, right="change")
-    release_many, arelease_many = CALLS.call(
-        "quarantine.release_many", Quarantine.release_many, repeatable=False, right="change"
+    select, aselect = CALLS.call(
+        "quarantine.select", Quarantine.select, returns=Returns[SelectionPageDict], right="change"
     )
-    discard_many, adiscard_many = CALLS.call("quarantine.discard_many", Quarantine.discard_many, right="change")
-    settings, asettings = CALLS.call("quarantine.settings", Quarantine.settings, right="read")
-    settings_after, asettings_after = CALLS.call("quarantine.settings_after", Quarantine.settings_after, right="read")
+    release_many, arelease_many = CALLS.call(
+        "quarantine.release_many",
+        Quarantine.release_many,
+        returns=Returns[builtins.list[ReleaseOutcomeDict]],
+        repeatable=False,
+        right="change",
+    )
+    discard_many, adiscard_many = CALLS.call(
+        "quarantine.discard_many", Quarantine.discard_many, returns=Returns[DiscardedDict], right="change"
+    )
+    settings, asettings = CALLS.call(
+        "quarantine.settings", Quarantine.settings, returns=Returns[QuarantineSettingsDict], right="read"
+    )
+    settings_after, asettings_after = CALLS.call(
+        "quarantine.settings_after", Quarantine.settings_after, returns=Returns[QuarantineSettingsDict], right="read"
+    )
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
-    usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")
+    usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, returns=Returns[QuarantineUsageDict], right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id)
     capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
     @CALLS.declared("quarantine.census", _census)
-    def census(self, after: str = "") -> Value:
+    def census(self, after: str = "") -> CensusPageDict:
         """Have all hosts read their files of the next messages after this id, and return the counts of a page."""
 
     @CALLS.declared("quarantine.copies", _copies, right="change")
-    def copies(self, id: str) -> Value:
+    def copies(self, id: str) -> dict[str, str] | None:
         """Return what each host has of a message, by the host's name. This is None if an embedding program keeps it."""

@@ -13,6 +13,7 @@ from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.node.alarms.busy_threads import BusyThreads
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.alarms.log_ends import LogEnds
@@ -39,6 +40,7 @@ class NodeSampler:
         rollback_detector: RollbackDetector,
         mesh: Mesh,
         disk: DiskWatch,
+        busy_threads: BusyThreads,
         extensions: Extensions,
         membership: NodeMembership,
         troubles: Callable[[], Mapping[str, str]],
@@ -53,6 +55,7 @@ class NodeSampler:
         self._troubles = troubles
         self._membership = membership
         self._disk = disk
+        self._busy_threads = busy_threads
         self._extensions = extensions
         self._has_mail = has_mail
         self._has_app = has_app
@@ -76,6 +79,7 @@ class NodeSampler:
             certificate_days=self._certificate_days(view),
             troubles=self._troubles(),
             disk=self._disk.space,
+            starvation=self._busy_threads.finding(),
             checks=self._extensions.check_counts(),
         )
         return replace(sample, troubles=with_remedies(sample))
@@ -152,6 +156,7 @@ class NodeSampler:
             endorsers=frozenset(view.head.content().voters if view.head else ()),
             refusals=self._refusals(standings),
             standings=standings,
+            later_recoveries={name: sockets.text(each) for name, each in self._membership.later_recoveries().items()},
             asleep=[member for member, each in view.live().items() if each.asleep_since],
             behind=self._log_ends.exchange(replica, state_age),
             own_address=sockets.text(self._membership.own_address),

@@ -17,6 +17,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, read_limited, to_text
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, SkippedLine, guess_about, parse
@@ -33,6 +34,7 @@ Lists = Any
 """`GreylistLists`, or its counterpart in another process. Both have `load` and `drop` as methods."""
 
 
+@draws_one_id
 def load(
     self: Lists,
     path: str | os.PathLike[str],
@@ -107,6 +109,7 @@ def load(
     }
 
 
+@draws_one_id
 def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     """Remove all entries of an imported file on all nodes.
 

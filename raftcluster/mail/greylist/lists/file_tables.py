@@ -76,6 +76,11 @@ def read_files(tables: ReadTables) -> list[ListFile]:
     return [ListFile(key.decode(), *codec.unpack(row)) for key, row in tables.scan(FILES, limit=LIST_FILES)]
 
 
+def can_name_part(version: str, number: int) -> bool:
+    """Return True if a part could have this version and number."""
+    return _VERSION.fullmatch(version) is not None and 0 <= number < 256**NUMBER.size
+
+
 def read_part(tables: ReadTables, version: str, number: int) -> bytes | None:
     return tables.get(PARTS, version.encode() + NUMBER.pack(number))
 

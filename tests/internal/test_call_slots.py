@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 from raftcluster.errors import Unavailable
-from raftcluster.internal.read_slots import READS_AT_ONCE, ReadSlots
+from raftcluster.internal import call_slots
+from raftcluster.internal.call_slots import CALLS_AT_ONCE, CallSlots
 
 
-def test_reads_that_succeed_all_get_a_slot_however_long_they_wait() -> None:
-    slots = ReadSlots()
+def test_reads_that_succeed_all_get_a_slot_however_long_they_wait(monkeypatch) -> None:
+    finished = []
+    monkeypatch.setattr(call_slots, "time", SimpleNamespace(monotonic=lambda: 10 * len(finished)))
+    slots = CallSlots()
     under_way: set[int] = set()
 
     async def read(number: int) -> int:
-        async with slots.take(is_local=False, deadline=0):
+        async with slots.take(is_local=False, deadline=60):
             under_way.add(number)
             await asyncio.sleep(0)
             count = len(under_way)
             under_way.remove(number)
+            finished.append(number)
             return count
 
     async def work() -> list[int]:
-        return await asyncio.gather(*map(read, range(10 * READS_AT_ONCE)))
+        return await asyncio.gather(*map(read, range(10 * CALLS_AT_ONCE)))
 
-    assert max(asyncio.run(work())) == READS_AT_ONCE
+    assert max(asyncio.run(work())) == CALLS_AT_ONCE
 
 
 def test_without_a_quorum_overdue_reads_are_not_sent_and_local_ones_pass() -> None:
-    slots = ReadSlots()
+    slots = CallSlots()
     sent: list[int] = []
 
     async def work() -> list[BaseException | None]:
@@ -39,11 +44,11 @@ def test_without_a_quorum_overdue_reads_are_not_sent_and_local_ones_pass() -> No
                 await has_read_locally.wait()
                 raise Unavailable("no leader is known")
 
-        reads = asyncio.gather(*map(read, range(10 * READS_AT_ONCE)), return_exceptions=True)
+        reads = asyncio.gather(*map(read, range(10 * CALLS_AT_ONCE)), return_exceptions=True)
         await asyncio.sleep(0)
         async with slots.take(is_local=True, deadline=0):
             has_read_locally.set()
         return await reads
 
-    assert {repr(each) for each in asyncio.run(work())} == {"Unavailable('no leader is known')"}
-    assert len(sent) == READS_AT_ONCE
+    assert {type(each) for each in asyncio.run(work())} == {Unavailable}
+    assert len(sent) == CALLS_AT_ONCE

@@ -1,0 +1,89 @@
+"""Which release has added which calls and arguments. This module is pure.
+
+During an upgrade a client reaches a node of an earlier release. Its connection then passes each call through
+`for_older_node`. So the code that makes a call need not know the node's release, and catches `NodeTooOld` if it can do
+without the call. Add each new call or argument to the last row of `RELEASES`. A test compares the rows with what
+the releases have.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from raftcluster.codec import Value
+from raftcluster.errors import Rejected
+
+
+class Additions(NamedTuple):
+    """What one release has added to the calls."""
+
+    release: str
+    minor: int
+    """The number that a node of this release has in its facts. The later build of 0.1 has that of 0.2."""
+    calls: Sequence[str]
+    arguments: Mapping[str, Sequence[str]]
+    """The added arguments of earlier calls. The default of each is False, None, 0 or empty."""
+
+
+RELEASES: Final = (
+    Additions(
+        "0.2",
+        minor=1,
+        calls="""files.get files.hosts files.log files.put files.remove files.results files.rollback files.stored
+        maillog.write quarantine.headers""".split(),
+        arguments={"quarantine.list": ["address", "recipient", "sender", "since"], "web.token": ["desk"]},
+    ),
+    Additions(
+        "0.3",
+        minor=2,
+        calls="""changes.watch members.prefer members.preferred members.set_role quarantine.census quarantine.configure
+        quarantine.copies quarantine.describe quarantine.discard_many quarantine.export quarantine.is_malware
+        quarantine.release_alone quarantine.release_many quarantine.search quarantine.select quarantine.settings
+        quarantine.settings_after web.links web.withdraw""".split(),
+        arguments={
+            "backup": ["with_mail"],
+            "backups.schedule": ["with_mail"],
+            "certs.export": ["observer"],
+            "members.invite": ["observer"],
+            "quarantine.release": ["again"],
+            "web.revoke": ["author"],
+            "web.token": ["author"],
+        },
+    ),
+    Additions(
+        "0.4",
+        minor=3,
+        calls=["members.confirm_clock"],
+        arguments={
+            "members.remove": ["force"],
+            "members.replace": ["force"],
+            "objects.read": ["caller"],
+            "propose": ["caller"],
+        },
+    ),
+)
+MINOR: Final = RELEASES[-1].minor
+
+RESTART_NODE: Final = "restart the node: it runs an older version than this process"
+_DISPENSABLE: Final = ("author", "caller", "force")
+"""A node that lacks one of these arguments does what was asked without it."""
+
+
+class NodeTooOld(Rejected):
+    """The node's release lacks this call, or one of its arguments."""
+
+
+def for_older_node(minor: int, call: str, arguments: Value) -> Value:
+    """Return the arguments of a call without those that the node may not know. Raises `NodeTooOld` if it needs them."""
+    for added in RELEASES:
+        is_lacking = minor < added.minor
+        if is_lacking and call in added.calls:
+            raise NodeTooOld(f"{call} needs a node of release {added.release}", subject=call, remedy=RESTART_NODE)
+        for name in added.arguments.get(call, ()) if isinstance(arguments, dict) else ():
+            if not arguments.get(name) or (is_lacking and name in _DISPENSABLE):
+                arguments = {other: value for other, value in arguments.items() if other != name}
+            elif is_lacking:
+                text = f"the argument {name} of {call} needs a node of release {added.release}"
+                raise NodeTooOld(text, subject=call, remedy=RESTART_NODE)
+    return arguments

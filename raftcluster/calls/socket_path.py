@@ -1,0 +1,19 @@
+"""The path of a Unix socket, in a form that stays right when the program changes its working directory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+_LONGEST_PATH_BYTES: Final = 107
+"""Linux takes no longer path for a Unix socket."""
+
+
+def lasting_path(path: str | os.PathLike[str]) -> str:
+    """Return the absolute path. A relative one stays as it is if the absolute one would be too long for a socket."""
+    given = os.fspath(path)
+    if given.startswith("\0") or (":" in given and not Path(given).exists()):  # It is abstract, or a network address.
+        return given
+    absolute = str(Path(given).absolute())
+    return absolute if len(os.fsencode(absolute)) <= _LONGEST_PATH_BYTES else given

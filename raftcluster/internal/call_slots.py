@@ -1,0 +1,111 @@
+"""Limits the calls that one event loop has under way, so that a flood of tasks does not flood the node.
+
+The wait for a slot counts against a call's deadline, except while the calls before it get their answers. So any number
+of calls get through a cluster that works, and each fails by its deadline at one that does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import math
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
+from typing import Final
+from weakref import WeakValueDictionary
+
+from raftcluster.errors import OutcomeUnknown, Unavailable
+
+CALLS_AT_ONCE: Final = 24
+"""A loop has this many calls of each kind under way. A node takes 64 calls of one worker that need a thread."""
+
+
+class SlotQueue:
+    """The slots for one kind of calls, and the tasks that wait for them. Only their event loop uses it."""
+
+    def __init__(self) -> None:
+        self._free = CALLS_AT_ONCE
+        self._waiting: deque[asyncio.Future[bool]] = deque()
+        """Each future gets True with a slot, or False when its time is over."""
+        self._answered = -math.inf
+        """The monotonic time at which a call has last got an answer."""
+        self._trouble: Unavailable | None = None
+        """The error of the last call that was not answered."""
+
+    async def acquire(self, deadline: float) -> float:
+        """Wait for a slot, and return the seconds that are left of `deadline`. Raises `Unavailable` if none are."""
+        if self._free:
+            self._free -= 1
+            return deadline
+        loop = asyncio.get_running_loop()
+        began = time.monotonic()
+        turn: asyncio.Future[bool] = loop.create_future()
+        self._waiting.append(turn)
+        timer: asyncio.TimerHandle
+
+        def seconds_left() -> float:
+            return max(began, self._answered) + deadline - time.monotonic()
+
+        def look_at_time() -> None:
+            nonlocal timer
+            if seconds_left() > 0:
+                timer = loop.call_later(seconds_left(), look_at_time)
+            elif not turn.done():
+                turn.set_result(False)
+
+        timer = loop.call_later(deadline, look_at_time)
+        try:
+            if await turn and (left := seconds_left()) > 0:
+                return left
+            raise copy.copy(self._trouble) or Unavailable(
+                "the calls before this one were not answered in time", subject="cluster", remedy="ask again"
+            )
+        except BaseException:
+            if turn.done() and not turn.cancelled() and turn.result():
+                self._pass_on()
+            raise
+        finally:
+            timer.cancel()
+
+    def release(self, error: BaseException | None) -> None:
+        """Give back the slot of a call that has ended, with this error or with None."""
+        if isinstance(error, Unavailable):
+            self._trouble = copy.copy(error)  # The copy has no traceback, which would keep this object alive.
+        elif not isinstance(error, OutcomeUnknown | asyncio.CancelledError):
+            self._trouble = None
+            self._answered = time.monotonic()
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        while self._waiting:
+            turn = self._waiting.popleft()
+            if not turn.done():
+                turn.set_result(True)
+                return
+        self._free += 1
+
+
+class CallSlots:
+    """The slots of all event loops. Calls of one kind never wait for those of another."""
+
+    def __init__(self) -> None:
+        self._queues: WeakValueDictionary[object, SlotQueue] = WeakValueDictionary()
+
+    def of_kind(self, kind: Hashable) -> SlotQueue:
+        """Return the running loop's slots for this kind of calls."""
+        key = (asyncio.get_running_loop(), kind)
+        return self._queues.get(key) or self._queues.setdefault(key, SlotQueue())
+
+    @asynccontextmanager
+    async def take(self, *, is_local: bool, deadline: float) -> AsyncIterator[float]:
+        """Hold a slot during the block, and yield what is left of `deadline`. Local reads have slots of their own."""
+        slots = self.of_kind(is_local)
+        left = await slots.acquire(deadline)
+        try:
+            yield left
+        except BaseException as error:
+            slots.release(error)
+            raise
+        slots.release(None)

@@ -1,0 +1,96 @@
+"""Decides whether a method may run for a caller that has another version of the class.
+
+`upgrade=` converts a value when it is read from a row. A value that passed between the two versions as an argument or a
+result would be converted twice, or never. And a command must not run if its caller could not read the result.
+
+A node may not have the caller's class. So a handle sends the `MethodTypes` of its method beside each call, and the node
+compares them with those of the class that runs. They never enter the log.
+
+This module is pure: it uses no clock and does no input or output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+from raftcluster.codec import Value, pack, unpack
+from raftcluster.objects.encoding import ANY, Encoding
+from raftcluster.objects.type_changes import faults
+
+
+class MethodTypes(NamedTuple):
+    """What one version of a class says about one of its methods."""
+
+    version: int
+    tables: dict[str, int]
+    """The tables whose values may be among the arguments or in the result, by their stored names.
+
+    Each has the last version whose rows its `upgrade=` converts, or 0.
+    """
+    result: Encoding
+
+    def packed(self) -> bytes:
+        """Return the form in which a handle sends this."""
+        return pack([self.version, self.tables, _to_value(self.result)])
+
+
+class TypedCall(NamedTuple):
+    """A command or batch on its way to the `Screening`, with the packed `MethodTypes` of its caller."""
+
+    command: Value
+    caller: bytes
+
+
+@lru_cache(maxsize=1024)
+def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) -> str:
+    """Return what keeps the running method from serving the caller, or an empty text if nothing does."""
+    caller = unpack_types(caller_types)
+    running = unpack_types(running_types)
+    earlier, later = sorted([caller, running], key=lambda each: each.version)
+    if any(later.tables.get(table, 0) >= earlier.version for table in earlier.tables):
+        return f"values of version {caller.version}, which upgrade= would convert twice or not at all"
+    if is_command and caller.version != running.version and caller.result is not ANY:
+        if any(each.kind != "dropped" for each in faults(running.result.text, caller.result)):
+            return f"a result of version {caller.version}, which cannot hold all that the command may return"
+    return ""
+
+
+@lru_cache(maxsize=1024)
+def unpack_types(packed: bytes) -> MethodTypes:
+    """Return what `MethodTypes.packed` has packed. Its `result` can be compared, but converts nothing."""
+    version, tables, result, *_ = unpack(packed)
+    return MethodTypes(int(version), {name: int(last) for name, last in tables.items()}, _from_value(result))
+
+
+def can_contain(outer: Encoding, inner: Encoding) -> bool:
+    """Return True if a value of the type `outer` may be or contain one of the type `inner`, other than None."""
+    if inner.form in ("union", "tagged"):
+        return any(can_contain(outer, each) for each in inner.parts)
+    return inner.text != "None" and inner.text in _texts_within(outer)
+
+
+def _texts_within(encoding: Encoding) -> Iterator[str]:
+    yield encoding.text
+    for part in (*encoding.parts, *(encoding.fields or {}).values()):
+        yield from _texts_within(part)
+
+
+def _to_value(encoding: Encoding) -> Value:
+    fields = None if encoding.fields is None else {name: _to_value(each) for name, each in encoding.fields.items()}
+    needed = sorted(encoding.required | encoding.varying)
+    return [encoding.text, encoding.form, list(map(_to_value, encoding.parts)), fields, needed]
+
+
+def _from_value(value: Value) -> Encoding:
+    text, form, parts, fields, needed = value
+    if text == ANY.text:
+        return ANY
+    return ANY._replace(
+        text=str(text),
+        form=str(form),
+        parts=tuple(map(_from_value, parts)),
+        fields=None if fields is None else {name: _from_value(each) for name, each in fields.items()},
+        required=frozenset(needed),
+    )

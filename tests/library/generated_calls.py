@@ -1,0 +1,160 @@
+"""Random calls for a node or a worker. They are taken from the tables of calls, so that no new one is left out."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+from operator import attrgetter
+from random import Random
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from raftcluster import Envelope, Mail, Worker
+from raftcluster.objects import Counter, Dict, Queue
+
+
+class Runs(Counter, name="runs"): ...
+
+
+class Notes(Dict[str, str], name="notes"): ...
+
+
+class Jobs(Queue[str], name="jobs"): ...
+
+
+BODY = b"From: anna@example.net\r\nSubject: Hello\r\n\r\nHello\r\n"
+EIGHT_BIT = b"j\xfcrgen@example.net"
+ODD_TEXTS = ["", " ", "grüße ☃", "a\0b", "a\r\nb", "x" * 2000, "\ud800", EIGHT_BIT.decode("utf-8", "surrogateescape")]
+IDS = [f"{number:032x}" for number in range(1, 6)]
+ADDRESSES = ["anna@example.net", "Ben@Example.ORG", "carl@bücher.example"]
+
+REACHED_THROUGH = {
+    "check": ["greylist.check", "greylist.check_many"],
+    "propose": ["notes.set", "notes.pop", "runs.add", "jobs.put", "jobs.get"],
+    "objects.read": ["notes.get"],
+    "query": ["lease.list"],
+}
+"""Programs make these calls through other methods."""
+LEFT_OUT = {
+    "status": "It describes the process and the moment.",
+    **dict.fromkeys(["config.schema", "config.values", "config.changed"], "It takes a type or a function."),
+    **dict.fromkeys(
+        ["changes.watch", "config.watch", "leaders.watch", "notifications.follow", "objects.watch"], "It never ends."
+    ),
+}
+"""tests/server/test_workers.py and test_waiting.py make these calls at a worker."""
+
+
+def _envelope(sender: str | bytes) -> Envelope:
+    envelope = Envelope(sender)
+    envelope.rcpt("ben@example.org")
+    return envelope
+
+
+def _entry(pattern: str, comment: str = "") -> dict[str, str]:
+    return {"effect": "allow", "kind": "sender", "pattern": pattern, "comment": comment}
+
+
+_FLAGS = "acknowledged again authenticated exact malware opted_in_only replace spf_pass"
+_NUMBERS = "amount expect_revision first limit number position priority revision second"
+_TEXTS = "action author category comment consumer helo item message_id name reason reference source subject text"
+VALUES: dict[str, list[Any]] = {
+    **{name: [False, True] for name in _FLAGS.split()},
+    **{name: [0, 1, 1, 1, 2, 5, -1, 2**40] for name in _NUMBERS.split()},
+    **{name: ["anna", "ben"] for name in _TEXTS.split()},
+    **{name: [None] for name in ("before", "bound", "selection")},
+    **{name: [3600.0] for name in ("claim", "lifetime", "ttl")},
+    **{name: [""] for name in ("after", "cursor", "previous")},
+    **dict.fromkeys(["address", "pattern", "recipient", "sender"], ADDRESSES),
+    **{
+        name: ["text", 1, None, EIGHT_BIT, [1, {"a": 2.5}], {"a": ODD_TEXTS}]
+        for name in ("default", "payload", "value")
+    },
+    **{f"{each} after": [0, 1] for each in ("notifications.list", "greylist.lists.changes", "greylist.records.acts")},
+    "client": ["192.0.2.7", "2001:db8::7"],
+    "client_name": ["mx.example.net", "unknown"],
+    "conditions": [[], [["a/b", "revision", 0]], [("a/b", "value", "text")]],
+    "config changes": [[["set", "a/b", 1], ("set", "a/c", b"\xff")], [["delete", "a/c"]], [], [["set", "\udcfc", 1]]],
+    "config.local key": ["local/a", "local/b"],
+    "consistency": ["local", "linearizable", 30.0],
+    "deadline": [30.0],
+    "digest": [hashlib.sha256(BODY).digest()],
+    "effect": ["allow", "greylist"],
+    "entries": [[], *([_entry(each)] for each in ADDRESSES), *([_entry("a@b.example", each)] for each in ODD_TEXTS)],
+    "envelope": [_envelope("anna@example.net"), _envelope(EIGHT_BIT)],
+    "greylist changes": [{"delay": 3000}, {"exempt_providers": False}, {"\udcfc": 1}, {"text": "\udcfc"}],
+    "greylist.check sender": [*ADDRESSES, EIGHT_BIT],
+    "greylist.check_many mails": [[Mail("192.0.2.9", None, each, "ben@example.org", None)] for each in ODD_TEXTS],
+    "greylist.lists changes": [[]],
+    "id": IDS,
+    "ids": [[], IDS[:1], IDS[1:3], ODD_TEXTS[-1:]],
+    "instance": ["4ab1.6", "4ab1.7"],
+    "key": ["a/b", "a/c", "d"],
+    "kind": ["sender"],
+    "mails": [[], [(EIGHT_BIT, "a@b.example")], [(f"user{n}@example.org", "a@b.example") for n in range(120)]],
+    "moment": [0.0, 4e9, -1.0],
+    "node": ["mx0", "mx9"],
+    "part": [["allow", "sender", ["dora@example.net"], [""]]],
+    "prefix": ["", "a/", "local/"],
+    "quarantine changes": [{"retention": "10d"}, {"when_full": "\udcfc"}, {"\udcfc": 1}, {}],
+    "rows": [[]],
+    "severity": ["info", "error"],
+    "since": [0.0],
+    "size": [len(BODY)],
+    "version": IDS,
+    "wait": [0.0],
+    "why": [None, ["a file", "anna", ""], ["a file", "\udcfc", ""]],
+}
+"""The usual values of each parameter. A key may begin with the first words of the calls that it is for."""
+_ALWAYS_GIVEN = ("author", "deadline", "id", "lifetime", "wait")
+_KEYWORDS = ("client", "recipient", "sender")
+"""These are tried where a method takes any keywords."""
+
+
+class Step(NamedTuple):
+    """One call."""
+
+    path: str
+    arguments: dict[str, Any]
+
+    def method(self, parts: Any, prefix: str = "") -> Any:
+        """Return the method among `parts_of` a host, or with the prefix "a" its twin, which may be None."""
+        owner, _, name = self.path.rpartition(".")
+        return getattr(attrgetter(owner)(parts), prefix + name, None)
+
+
+def parts_of(host: Any) -> SimpleNamespace:
+    """Return the APIs of a node or a worker, and handles at it."""
+    apis = {name: getattr(host, name) for name in "config greylist lease maillog notifications quarantine".split()}
+    return SimpleNamespace(**apis, **{kind.name: kind(host, deadline=30) for kind in (Runs, Notes, Jobs)})
+
+
+def paths() -> list[str]:
+    """Return the paths of the methods through which a program makes the calls that workers may make."""
+    names = [name for name, call in Worker("unused")._calls.items() if call.workers and name not in LEFT_OUT]
+    return sorted(path for name in names for path in REACHED_THROUGH.get(name, [name]))
+
+
+def random_step(random: Random, path: str, parts: Any) -> Step:
+    """Return a call with the arguments that it needs and some others. One text in six is odd."""
+    method = Step(path, {}).method(parts)
+    function = method._method.function if hasattr(method, "_method") else method
+    names = []
+    for name, each in inspect.signature(function).parameters.items():
+        if each.kind is each.VAR_KEYWORD:
+            names.append(random.choice(_KEYWORDS))
+        elif name != "self" and (each.default is each.empty or name in _ALWAYS_GIVEN or random.random() < 0.3):
+            names.append(name)
+    arguments = {name: _random_value(random, path, name) for name in names}
+    if arguments.get("author") == "":  # A worker's user is then the author.
+        arguments["author"] = "anna"
+    return Step(path, arguments)
+
+
+def _random_value(random: Random, path: str, name: str) -> Any:
+    words = path.split(".")
+    keys = [f"{'.'.join(words[:count])} {name}".strip() for count in range(len(words), -1, -1)]
+    known = [key for key in keys if key in VALUES]
+    assert known, f"add values for the parameter {name} of {path} to VALUES"
+    value = random.choice(VALUES[known[0]])
+    return random.choice(ODD_TEXTS) if isinstance(value, str) and random.random() < 1 / 6 else value

@@ -1,0 +1,353 @@
+"""Small programs that treat a node or a worker as real programs do. `test_host_process` runs each in a process.
+
+    python host_programs.py NAME node|worker
+
+A worker's node is a child process. Nothing of raftcluster is imported before a program asks for it.
+"""
+
+import os
+import random
+import signal
+import subprocess
+import sys
+import traceback
+from contextlib import contextmanager, suppress
+
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+PATIENT = 30.0
+INTERRUPTS = int(os.environ.get("INTERRUPTS", "600"))
+NODE_PROCESSES = []
+
+
+def machines():
+    from raftcluster.objects import Counter, Queue
+
+    class Visits(Counter, name="visits"): ...
+
+    class Jobs(Queue[str], name="jobs"): ...
+
+    return Visits, Jobs
+
+
+@contextmanager
+def opened(kind):
+    """Yield a node or a worker, each named by a relative path, with its handles."""
+    import raftcluster
+
+    classes = machines()
+    if kind == "node":
+        settings = {"machines": [each() for each in classes], "nameservers": "none", "ready_seconds": 60}
+        with raftcluster.Service("data", workers="workers.sock", policy=None, **settings) as service:
+            yield Program(service.node, classes)
+        return
+    command = [sys.executable, __file__, "serve", "node"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
+        NODE_PROCESSES.append(node)
+        try:
+            assert node.stdout.readline() == b"ready\n"
+            with raftcluster.Worker("workers.sock") as worker:
+                yield Program(worker, classes)
+        finally:
+            node.kill()
+
+
+class Program:
+    """The usual work of a program."""
+
+    def __init__(self, host, classes):
+        from raftcluster import Mail
+
+        self.host = host
+        self.visits, self.jobs = (each(host, deadline=PATIENT) for each in classes)
+        self.mails = [Mail(MAIL["client"], None, MAIL["sender"], MAIL["recipient"], None)]
+
+    def calls(self):
+        host = self.host
+        return [
+            lambda: host.config.set("a/b", 1, deadline=PATIENT),
+            lambda: host.config.get("a/b"),
+            lambda: host.config.log(limit=1),
+            lambda: host.maillog.write("scanner", "pass"),
+            self.visits.add,
+            self.visits.get,
+            self.check,
+            self.do_job,
+            self.hold_lease,
+        ]
+
+    def check(self):
+        assert not self.host.greylist.check(**MAIL, deadline=PATIENT).degraded
+        assert not self.host.greylist.check_many(self.mails, deadline=PATIENT)[0].degraded
+
+    def do_job(self):
+        self.jobs.put("job")
+        self.jobs.acknowledge(self.jobs.get(wait=PATIENT).id)
+
+    def hold_lease(self):
+        lease = self.host.lease(os.urandom(8).hex(), wait=PATIENT)
+        try:
+            with lease:
+                lease.check()
+        finally:
+            lease.close()
+
+    def work(self):
+        for call in self.calls():
+            call()
+
+    async def awork(self):
+        host = self.host
+        await host.config.aset("a/b", 1, deadline=PATIENT)
+        assert await host.config.aget("a/b") == 1
+        assert await host.config.alog(limit=1)
+        assert not (await host.greylist.acheck(**MAIL, deadline=PATIENT)).degraded
+        await self.jobs.aput("job")
+        await self.jobs.aacknowledge((await self.jobs.aget(wait=PATIENT)).id)
+        async with host.lease("scan", wait=PATIENT):
+            await self.visits.aadd()
+
+
+def serve(kind):
+    with opened(kind):
+        print("ready", flush=True)
+        sys.stdin.read()
+
+
+def interrupts(kind):
+    from concurrent.futures import ThreadPoolExecutor
+
+    signals = []
+
+    def interrupt(*_):
+        signals.append(None)
+        raise KeyboardInterrupt
+
+    signal.signal(signal.SIGALRM, interrupt)
+    with opened(kind) as program, ThreadPoolExecutor(1) as other_thread:
+        program.work()
+        for number in range(INTERRUPTS):
+            call = random.choice(program.calls())
+            with suppress(KeyboardInterrupt):
+                signal.setitimer(signal.ITIMER_REAL, 10 ** random.uniform(-5.5, -2.3))
+                while len(signals) == number:  # Python drops an exception that is raised in a finalizer.
+                    call()
+            if number % 50 == 0:
+                other_thread.submit(program.work).result()
+        before = program.visits.add()
+        assert program.visits.add() == before + 1
+        program.work()
+
+
+def _code_of_refusal(call):
+    from raftcluster import RaftclusterError
+
+    try:
+        call()
+    except RaftclusterError as error:
+        return error.code
+    return None
+
+
+def fork(kind):
+    with opened(kind) as program:
+        program.work()
+        if not (child := os.fork()):
+            signal.alarm(60)
+            try:
+                codes = [_code_of_refusal(call) for call in program.calls()]
+                print(codes, file=sys.stderr)
+                os._exit(set(codes) != {"forked" if kind == "node" else None})
+            finally:
+                traceback.print_exc()
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
+        program.work()
+
+
+def chdir(kind):
+    os.mkdir("elsewhere")
+    with opened(kind) as program:
+        os.chdir("elsewhere")
+        program.host.config.local.set("local/a", 1)
+        program.work()
+    assert os.listdir() == []
+
+
+def _in_greenlets(program):
+    import gevent
+
+    import raftcluster
+
+    client = raftcluster.Client("data/control.sock")
+    gevent.joinall([gevent.spawn(work) for work in [program.work, client.status] * 4], raise_error=True)
+
+
+def _node_is_refused():
+    from raftcluster import Refusal
+
+    try:
+        with opened("node"):
+            remedy = ""
+    except Refusal as error:
+        remedy = error.remedy
+    assert "worker" in remedy.lower()
+
+
+def gevent_before_import(kind):
+    from gevent import monkey
+
+    monkey.patch_all()
+    if kind == "node":
+        return _node_is_refused()
+    with opened(kind) as program:
+        return _in_greenlets(program)
+
+
+def gevent_after_import(kind):
+    from gevent import monkey
+
+    import raftcluster
+
+    if kind == "node":
+        assert raftcluster.Service
+        monkey.patch_all()
+        return _node_is_refused()
+    with opened(kind) as program:
+        monkey.patch_all()
+        return _in_greenlets(program)
+
+
+def uvloop_policy(kind):
+    import asyncio
+
+    import uvloop
+
+    asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+    with opened(kind) as program:
+        program.work()
+        asyncio.run(program.awork())
+
+
+def cancellation(kind):
+    import asyncio
+
+    async def with_clean_up(program, begun, results):
+        try:
+            begun.set()
+            await asyncio.Event().wait()
+        finally:
+            results.append(await program.jobs.aget(wait=0.05))
+
+    async def main(program):
+        begun = asyncio.Event()
+        results = []
+        task = asyncio.create_task(with_clean_up(program, begun, results))
+        await begun.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        assert results == [None]
+        for _ in range(60):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(program.awork(), 10 ** random.uniform(-4, -1.3))
+        await program.awork()
+
+    with opened(kind) as program:
+        asyncio.run(main(program))
+
+
+def full_executor(kind):
+    import asyncio
+    import threading
+
+    async def main(program):
+        done = threading.Event()
+        scanners = [asyncio.get_running_loop().run_in_executor(None, done.wait) for _ in range(64)]
+        try:
+            await program.awork()
+        finally:
+            done.set()
+        await asyncio.gather(*scanners)
+
+    with opened(kind) as program:
+        asyncio.run(main(program))
+
+
+def _all_calls_end(program):
+    """Make calls that the node does not answer. One that waited for it would wait for 120 s, or for ever."""
+    import asyncio
+
+    from raftcluster import OutcomeUnknown, Unavailable
+
+    host = program.host
+
+    async def main():
+        calls = [host.config.aset("a/b", 2), host.config.aget("a/b"), host.config.ahistory("a/b")]
+        calls += [host.lease("scan").aacquire(), type(program.visits)(host, deadline=0.5).aadd()]
+        calls += [host.notifications.apublish("info", "text", deadline=0.5) for _ in range(500)]
+        return await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), PATIENT)
+
+    for outcome in asyncio.run(main()):
+        assert isinstance(outcome, Unavailable | OutcomeUnknown), repr(outcome)
+    assert host.greylist.check(**MAIL, deadline=0.1).degraded
+    assert host.greylist.check_many(program.mails, deadline=0.1)[0].degraded
+
+
+def node_down(kind):
+    with opened(kind) as program:
+        if kind == "node":
+            program.host.close()
+        else:
+            NODE_PROCESSES[0].kill()
+        _all_calls_end(program)
+
+
+def node_paused(kind):
+    import threading
+
+    with opened(kind) as program:
+        program.work()
+        resumed = threading.Event()
+        if kind == "node":
+            program.host._runtime.post(resumed.wait)
+        else:
+            NODE_PROCESSES[0].send_signal(signal.SIGSTOP)
+            os.waitpid(NODE_PROCESSES[0].pid, os.WUNTRACED)
+        try:
+            _all_calls_end(program)
+        finally:
+            resumed.set()
+
+
+def busy_threads(kind):
+    import email
+    import logging
+    import threading
+
+    done = threading.Event()
+    named = threading.Event()
+    logging.getLogger("raftcluster.node").addFilter(
+        lambda record: "busy threads" in record.getMessage() and named.set()
+    )
+
+    def scan():
+        while not done.is_set():
+            email.message_from_string("Subject: Hello\n\nHello\n" * 50)
+
+    with opened(kind) as program:
+        for _ in range(8):
+            threading.Thread(target=scan, daemon=True).start()
+        if kind == "node":
+            assert named.wait(90)
+        else:
+            program.check()
+        done.set()
+
+
+if __name__ == "__main__":
+    import faulthandler
+
+    name, kind = sys.argv[1:]
+    if name != "serve":
+        faulthandler.dump_traceback_later(100 + INTERRUPTS / 20, exit=True)
+    random.seed(os.environ.get("SEED", "1"))
+    globals()[name](kind)

@@ -1,0 +1,98 @@
+"""What would surprise the author of an embedding program is either right, or explained when it happens."""
+
+import asyncio
+import datetime
+import ipaddress
+import multiprocessing
+import re
+
+import msgspec
+import pydantic
+import pytest
+
+from raftcluster import Rejected, Worker
+from raftcluster.objects import Counter, Replicated, command
+from raftcluster.testing import Cluster
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+class Tags(Replicated, name="tags"):
+    @command
+    def tag(self, name: str, tags: list[str] = []) -> list[str]:  # noqa: B006
+        tags.append(name)
+        return tags
+
+
+def define_visits():
+    class Visits(Counter, name="visits"): ...
+
+    return Visits
+
+
+class Dates(msgspec.Struct):
+    limit: list[int] | None = None
+    until: datetime.date = datetime.date(2030, 1, 1)
+
+
+class Networks(pydantic.BaseModel):
+    name: str = ""
+    networks: list[ipaddress.IPv4Network] = []
+    subject: re.Pattern | None = None
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, Tags, define_visits(), mail=False, replay=False) as running:
+        yield running
+
+
+def test_a_command_gets_a_copy_of_a_mutable_default(cluster):
+    for host in (cluster[0], cluster.worker(0)):
+        assert Tags(host).tag("a") == ["a"]
+        batch = Tags(host).tag.batch()
+        batch.add("b")
+        batch.add("c")
+        assert batch.call() == [["b"], ["c"]]
+
+
+def test_a_class_that_is_defined_again_gets_a_warning(cluster, caplog):
+    define_visits()(cluster[0])
+    assert "Visits was defined again" in caplog.text
+
+
+def test_a_handle_says_how_another_process_gets_one(cluster):
+    reader, writer = multiprocessing.Pipe()
+    with reader, writer, pytest.raises(TypeError, match=r"make Tags\(Worker\(path\)\) there"):
+        writer.send(Tags(cluster.worker(0)))
+
+
+@pytest.mark.parametrize(
+    ("model", "fields"), [(Dates, "dates/until"), (Networks, "networks/networks, networks/subject")]
+)
+def test_register_names_the_fields_that_the_nodes_cannot_check(cluster, caplog, model, fields):
+    cluster.worker(0).config.register(model.__name__.lower(), model)
+    assert f"only this process can check {fields}, so" in caplog.text
+
+
+def test_a_worker_that_has_never_reached_its_node_gives_a_verdict_for_each_valid_check(tmp_path):
+    mail = {"sender": "j\udcfcrgen@example.net", "recipient": "b@example.org"}
+    with Worker(tmp_path / "absent.sock", patience=0) as worker:
+        verdict = worker.greylist.check(client="192.0.2.7", **mail)
+        assert (verdict.action, verdict.degraded) == ("pass", True)
+        with pytest.raises(Rejected):
+            worker.greylist.check(client="no address", **mail)
+
+
+@pytest.mark.parametrize("kind", ["node", "worker"])
+def test_a_local_read_does_not_wait_behind_changes_without_a_quorum(kind):
+    async def read_beside_changes(host):
+        changes = [asyncio.create_task(host.notifications.apublish("info", "x", deadline=600)) for _ in range(40)]
+        await asyncio.sleep(0)
+        assert await asyncio.wait_for(host.config.aget("a/b", "unset"), 60) == "unset"
+        await asyncio.to_thread(cluster.heal)
+        await asyncio.gather(*changes)
+
+    with Cluster(2, mail=False, replay=False) as cluster:
+        cluster.partition([0], [1])
+        asyncio.run(read_beside_changes(cluster[0] if kind == "node" else cluster.worker(0)))

@@ -1,0 +1,97 @@
+"""The tables of calls agree with the node's methods, and with the releases."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import json
+import types
+import typing
+from collections import abc
+from contextlib import suppress
+from operator import attrgetter
+
+import pytest
+
+from raftcluster import Client
+from raftcluster.calls.releases import RELEASES, NodeTooOld, for_older_node
+from raftcluster.internal.request_ids import is_drawing
+from raftcluster.server.call_server import offered_calls
+from raftcluster.testing import Cluster
+from tests.support.checkout import ROOT
+
+CLIENT = Client("unused")
+METHOD_OF = {"web.token": "web_token", "web.revoke": "revoke_web_tokens"}
+COMMIT_BEFORE = {"0.2": "5124d0b", "0.3": "09acf42", "0.4": "accac3a"}
+
+
+@pytest.fixture(scope="module")
+def methods():
+    """The node's and the client's method of each call that both have under its name."""
+    found = {}
+    with Cluster(1, replay=False) as cluster:
+        for name in offered_calls(cluster[0]):
+            with suppress(AttributeError):
+                found[name] = (attrgetter(name)(cluster[0]), attrgetter(name)(CLIENT))
+    assert len(found) > 100
+    return found
+
+
+def result_of(method):
+    only_result = types.SimpleNamespace(__annotations__={"return": method.__annotations__["return"]})
+    return typing.get_type_hints(only_result, inspect.unwrap(method).__globals__)["return"]
+
+
+def shape(annotation, *, is_sent: bool):
+    """Describe a type. If it `is_sent`, describe what arrives in another process."""
+    origin = typing.get_origin(annotation)
+    parts = [shape(each, is_sent=is_sent) for each in typing.get_args(annotation) if each is not ...]
+    is_record = dataclasses.is_dataclass(annotation) or hasattr(annotation, "_fields")
+    if typing.is_typeddict(annotation) or (is_sent and is_record):
+        hints = typing.get_type_hints(annotation).items()
+        return {
+            name: shape(each, is_sent=is_sent) for name, each in hints if typing.get_origin(each) is not typing.ClassVar
+        }
+    if origin in (list, abc.Sequence) or (is_sent and origin in (tuple, set, frozenset)):
+        return [parts[0] if parts.count(parts[0]) == len(parts) else typing.Any]
+    if origin in (dict, abc.Mapping, typing.Union, types.UnionType):
+        return tuple(parts)
+    return annotation
+
+
+def test_the_type_of_each_result_has_the_fields_of_the_nodes_record(methods):
+    converted = {"backup", "logs", "status", "verify", "members.invite", "members.replace", "config.watch", "query"}
+    for name, (at_node, at_client) in methods.items():
+        is_untyped = any(each in str(at_node.__annotations__["return"]) for each in ("Value", "object", "str, int"))
+        if name not in converted and not is_untyped:
+            assert shape(result_of(at_client), is_sent=False) == shape(result_of(at_node), is_sent=True), name
+
+
+def test_a_call_draws_an_id_at_a_client_if_it_does_at_the_node(methods):
+    assert [
+        name for name, (at_node, at_client) in methods.items() if is_drawing(at_node) != is_drawing(at_client)
+    ] == []
+
+
+@pytest.mark.parametrize("release", COMMIT_BEFORE)
+def test_the_table_of_releases_has_what_the_release_before_lacks(release):
+    surface = json.loads((ROOT / "tests/released" / COMMIT_BEFORE[release] / "surface.json").read_text())
+    later = [each for each in RELEASES if each.release >= release]
+    if "calls on control.sock" in surface:
+        added = CLIENT._calls.keys() - surface["calls on control.sock"]["members"]
+        assert added == {call for each in later for call in each.calls}
+    for call in CLIENT._calls:
+        path = METHOD_OF.get(call, call)
+        if recorded := surface.get(f"client.{path}"):
+            released = {each.partition("=")[0].lstrip("*") for each in recorded["call"]}
+            added = inspect.signature(attrgetter(path)(CLIENT)).parameters.keys() - released
+            assert added == {name for each in later for name in each.arguments.get(call, ())}, call
+
+
+def test_an_older_node_gets_only_the_arguments_that_it_knows():
+    assert for_older_node(1, "web.token", {"metrics": False, "desk": None, "author": "anna"}) == {"metrics": False}
+    assert for_older_node(2, "backup", {"with_mail": True}) == {"with_mail": True}
+    with pytest.raises(NodeTooOld, match=r"with_mail of backup needs a node of release 0\.3"):
+        for_older_node(1, "backup", {"with_mail": True})
+    with pytest.raises(NodeTooOld, match="restart the node"):
+        for_older_node(2, "members.confirm_clock", {})

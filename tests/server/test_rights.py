@@ -1,0 +1,105 @@
+"""Every call on every socket has the rights that docs/cluster/access.md states.
+
+The kernel's word on the client's user is replaced here. tests/e2e/test_operators.py has real users.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack, closing
+
+import pytest
+
+from raftcluster import Client, MissingPrivilege, RaftclusterError, Worker
+from raftcluster.server.call_server import ControlServer, GroupServer, offered_calls
+from raftcluster.testing import Cluster
+from raftcluster.transport import sockets
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+STRANGER = 54_321
+RIGHTS = {
+    "read change workers": """status config.revision config.reports lease.list notifications.follow notifications.list
+        notifications.last notifications.cursor greylist.stats greylist.settings greylist.settings_revision
+        greylist.settings_history greylist.exemptions quarantine.settings quarantine.settings_after quarantine.usage""",
+    "read change": """status.watch members.facts members.features members.list members.get members.preferred
+        backups.status certs.show certs.progress""",
+    "change workers": """config.local.get config.local.keys config.get config.effective config.entry config.keys
+        config.set config.delete config.transact config.rollback config.revision_at config.log config.history
+        config.diff config.at config.verify config.schemas config.watch notifications.publish notifications.acknowledge
+        notifications.advance notifications.seek notifications.forget greylist.lists.add greylist.lists.add_all
+        greylist.lists.remove greylist.lists.show greylist.lists.test greylist.lists.changes greylist.lists.revision
+        greylist.lists.files greylist.lists.part greylist.lists.put_part greylist.lists.put_file greylist.records.show
+        greylist.records.forget greylist.records.acts greylist.records.page greylist.records.header greylist.records.put
+        greylist.records.put_clients greylist.correspondents.add greylist.explain greylist.configure
+        greylist.renew_exemptions quarantine.list quarantine.search quarantine.describe quarantine.is_malware
+        quarantine.show quarantine.headers quarantine.release quarantine.discard quarantine.select
+        quarantine.release_many quarantine.discard_many quarantine.configure""",
+    "change": """members.prefer audit transfer verify web.links web.withdraw files.put files.get files.remove files.log
+        files.rollback files.results files.stored files.hosts logs logs.lines quarantine.copies""",
+    "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
+        config.changed config.local.set config.local.delete maillog.write quarantine.new_id quarantine.capture""",
+    "": """members.invite members.remove members.replace members.move members.set_role members.rename
+        members.confirm_clock members.rename_product backup backups.schedule backups.cancel tokens.list tokens.revoke
+        certs.rotate certs.abort certs.wait certs.verify certs.export teardown.plan teardown.progress destroy bury
+        web.token web.revoke quarantine.export quarantine.release_alone quarantine.census""",
+}
+"""The calls, by the groups that may make them. The control socket has all."""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, replay=False) as running:
+        yield running
+
+
+@pytest.fixture
+def clients(cluster, tmp_path, monkeypatch):
+    """A client of each socket, whose user is neither root nor the node's."""
+    monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), STRANGER, STRANGER))
+    servers = {right: GroupServer(cluster[0], tmp_path, right, os.getgid(), dict) for right in ("read", "change")}
+    servers["control"] = ControlServer(cluster[0], tmp_path / "control.sock")
+    with ExitStack() as running:
+        for server in servers.values():
+            running.enter_context(closing(server)).start()
+        worker = running.enter_context(Worker(cluster.worker(0).path))
+        yield {"workers": worker, **{name: Client(server.path) for name, server in servers.items()}}
+
+
+def is_admitted(client, call: str) -> bool:
+    """Make the call with an argument that none takes, so that it does nothing even if it is admitted."""
+    with pytest.raises(RaftclusterError) as caught:
+        client.call(call, no_such_argument="x")
+    return not isinstance(caught.value, MissingPrivilege) and "there is no method" not in caught.value.message
+
+
+def test_each_socket_admits_the_calls_of_its_group_and_no_others(cluster, clients):
+    expected = {call: {"control", *groups.split()} for groups, calls in RIGHTS.items() for call in calls.split()}
+    found = {call: {name for name in clients if is_admitted(clients[name], call)} for call in offered_calls(cluster[0])}
+    assert found == expected
+
+
+@pytest.mark.parametrize("key", ["local/raftcluster/backup-schedule", "local/maillog/export"])
+def test_the_workers_group_changes_no_setting_of_the_node(clients, key):
+    local = clients["workers"].config.local
+    with pytest.raises(MissingPrivilege):
+        local.set(key, "udp://127.0.0.1:5514")
+    with pytest.raises(MissingPrivilege):
+        local.delete(key)
+    local.set("local/gateway/spool", "/srv")
+    assert local.get("local/gateway/spool") == "/srv"
+
+
+@pytest.mark.parametrize(("group", "author"), [("workers", f"root (uid {STRANGER})"), ("change", f"uid {STRANGER}")])
+def test_the_audit_names_the_real_user(cluster, clients, tmp_path, group, author):
+    client = clients[group]
+    client.config.set("a/b", group, author="root")
+    client.greylist.configure({"text": group}, author="root")
+    client.greylist.lists.add("allow", "sender", f"{group}@example.net", author="root")
+    cluster[0].greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+    (tmp_path / "export").write_text("".join(client.greylist.records.export()))
+    client.greylist.records.load(tmp_path / "export", author="root")
+    client.quarantine.configure({"retention": f"{len(group)}d"}, author="root")
+    authors = [each.author for each in cluster[0].audit()]
+    assert authors.count(author) == 5
+    assert "root" not in authors
