@@ -98,7 +98,7 @@ def _follow() -> dict[str, Any]:
     end = time.monotonic() + TEARDOWN_SECONDS
     while time.monotonic() < end:
         try:
-            now = control().teardown.progress()
+            now: dict[str, Any] = dict(control().teardown.progress())
         except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege):
             if not Path(control().path).exists():
                 return last
@@ -106,7 +106,7 @@ def _follow() -> dict[str, Any]:
             if now != last:
                 signed, recorded = len(now["signed"]), len(now["recorded"])
                 progress(f"signed by {signed} of {now['needed']} required; recorded on {recorded} nodes")
-            last = dict(now)
+            last = now
         threading.Event().wait(POLL_SECONDS)
     raise Unavailable(
         f"not finished after {TEARDOWN_SECONDS:.0f} s", subject=str(data_directory()), remedy="it continues; see status"

@@ -13,7 +13,7 @@ _LONGEST_PATH_BYTES: Final = 107
 def lasting_path(path: str | os.PathLike[str]) -> str:
     """Return the absolute path. A relative one stays as it is if the absolute one would be too long for a socket."""
     given = os.fspath(path)
-    if given.startswith("\0") or (":" in given and not Path(given).exists()):  # It is abstract, or a network address.
+    if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # It is abstract, or a network address.
         return given
     absolute = str(Path(given).absolute())
     return absolute if len(os.fsencode(absolute)) <= _LONGEST_PATH_BYTES else given
