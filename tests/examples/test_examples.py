@@ -51,7 +51,6 @@ def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> Non
                 assert smtp.rcpt("box@example.test")[0] == code
         finally:
             child.kill()
-            child.wait()
 
 
 def test_smtpd_has_the_client_come_back_and_follows_the_configuration(gateway: Gateway, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.membership.advice import START, STOP, MemberStanding, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.alarm import ClusterAlarm
-from raftcluster.node.alarms.conditions import NodeSample, of_node, of_quorum
+from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_node, of_quorum
 from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.testing import Cluster
 from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
@@ -157,6 +157,12 @@ def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
         assert next_step(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
+
+
+def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> None:
+    sample = replace(sample_of(3), starvation="busy threads")
+    assert of_checks(sample, 10, 5.0).alarm.remedy == "busy threads"
+    assert of_late_checks(sample, 0.5).alarm.remedy == "busy threads"
 
 
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:

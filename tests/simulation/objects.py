@@ -48,6 +48,9 @@ class _Host:
             raise error
         return self._answer[1]
 
+    def proposer(self, machine: str, caller: bytes) -> None:
+        """All simulated nodes have the same version of each class."""
+
     def read(self, machine: str, version: int, request: Value, *, consistency: str, **_: Any) -> Value:
         assert consistency == "linearizable"
         return self.propose(machine, request)

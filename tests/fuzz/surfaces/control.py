@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, cast
 
 from raftcluster.calls import control_protocol_0_1, protocol
@@ -59,12 +60,13 @@ def _request(source: Source) -> Any:
 def _answer(body: bytes) -> tuple[int, Any]:
     node = LocalNode()
     node.held.set()
-    control, nobody = ControlServer(node, "unused"), cast(ClientConnection, None)
+    control = ControlServer(node, "unused")
+    of_root = cast(ClientConnection, SimpleNamespace(user=0))
     try:
         asked = protocol.request(unpack(body))
         if asked.method == "backups.schedule":  # It would create any folder that the input names.
             return protocol.VALUE, None
-        work = control._bind(control._find(asked), asked, nobody)
+        work = control._bind(control._find(asked), asked, of_root)
         if asked.method != "propose":
             result = control._run(asked.method, work)
             if asyncio.iscoroutine(result):  # The server awaits such a call in its event loop.

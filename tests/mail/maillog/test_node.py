@@ -109,6 +109,7 @@ def test_a_client_parses_the_merged_log_itself(
     assert len(wanted) == 300 and threads == {threading.current_thread()}
     assert [each for batch in client.stream("logs") for each in batch["entries"]] == wanted, "an older client"
     monkeypatch.delitem(CALLS._calls, "logs.lines")
+    monkeypatch.setattr("raftcluster.server.call_server.MINOR", 1)
     older, client = ControlServer(node, tmp_path / "older.sock"), Client(tmp_path / "older.sock")
     older.start()
     try:
