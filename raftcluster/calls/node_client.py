@@ -43,11 +43,16 @@ class NodeClient(ABC):
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
         """`timeout` is for calls without a deadline; with None the call's default applies."""
         self.path = os.fspath(path)
-        self._socket_path = lasting_path(path)
+        self._lasting_paths = {self.path: lasting_path(path)}
         self.timeout = timeout
         self._calls: dict[str, Call] = {}
         self._errors: dict[str, type[Rejected]] = {}
         self._call_slots = CallSlots()
+
+    @property
+    def _socket_path(self) -> str:
+        """`path` as it was meant when it was given. A program may also assign another one later."""
+        return self._lasting_paths.get(self.path, self.path)
 
     def know(self, *tables: KnownCalls) -> None:
         """Use the deadlines and the errors of these calls. Any other call can be made, too, with the usual ones."""
@@ -119,7 +124,7 @@ class NodeClient(ABC):
     def error(self, connection: NodeConnection, method: str, error: RaftclusterError) -> RaftclusterError:
         """Return the node's error as an instance of its own class."""
         if type(error) is Rejected and error.code == Rejected.code and error.subject == method and connection.is_older:
-            # The two builds of 0.1 and release 0.2 cannot all be told apart by their facts.
+            # `releases` misses this if the node runs 0.1, whose later build has the same facts as 0.2.
             return NodeTooOld(error.message, subject=method, remedy=RESTART_NODE)
         return by_code(error, self._errors)
 

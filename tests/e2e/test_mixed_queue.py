@@ -15,6 +15,7 @@ import pytest
 
 from raftcluster import DataVersion, Rejected, Worker
 from raftcluster.objects import Delivery
+from raftcluster.server.api import RemoteProposer
 from tests.e2e.test_mixed_containers import launch, socket_of, upgrade
 from tests.e2e.test_mixed_versions import Process, nodes  # noqa: F401 - It is a fixture.
 from tests.released.member import SECONDS
@@ -36,7 +37,7 @@ def refusal(call: Callable[[], object]) -> str:
 async def cancel_a_served_task(jobs: Jobs) -> None:
     task = asyncio.create_task(jobs.aget(lifetime=YEAR))
     taken = asyncio.Event()
-    submit = Worker.submit
+    submit = RemoteProposer.submit
 
     def cancel_and_submit(*arguments: Any, **named: Any) -> None:
         if not taken.is_set():
@@ -45,7 +46,7 @@ async def cancel_a_served_task(jobs: Jobs) -> None:
         submit(*arguments, **named)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Worker, "submit", cancel_and_submit)
+        patch.setattr(RemoteProposer, "submit", cancel_and_submit)
         with pytest.raises(asyncio.CancelledError):
             await task
 

@@ -95,4 +95,4 @@ async def with_wrong_fields(worker: Worker, client: Client) -> None:
     assert_type(worker.config.set("a/b", 1), int)
     assert_type((await worker.notifications.alist())[0]["position"], int)
     print(worker.quarantine.settings().retention)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
-    print(client.members.get("mx1")["adress"])  # type: ignore[typeddict-item]  # pyright: ignore[reportGeneralTypeIssues]
+    print(client.members.get("mx1")["adress"])  # type: ignore[misc]  # pyright: ignore[reportGeneralTypeIssues]
