@@ -17,7 +17,7 @@ from raftcluster.transport import sockets
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-STRANGER = 54_321
+OTHER_USER = 54_321
 RIGHTS = {
     "read change workers": """status config.revision config.reports lease.list notifications.follow notifications.list
         notifications.last notifications.cursor greylist.stats greylist.settings greylist.settings_revision
@@ -56,7 +56,7 @@ def cluster():
 @pytest.fixture
 def clients(cluster, tmp_path, monkeypatch):
     """A client of each socket, whose user is neither root nor the node's."""
-    monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), STRANGER, STRANGER))
+    monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
     servers = {right: GroupServer(cluster[0], tmp_path, right, os.getgid(), dict) for right in ("read", "change")}
     servers["control"] = ControlServer(cluster[0], tmp_path / "control.sock")
     with ExitStack() as running:
@@ -90,7 +90,9 @@ def test_the_workers_group_changes_no_setting_of_the_node(clients, key):
     assert local.get("local/gateway/spool") == "/srv"
 
 
-@pytest.mark.parametrize(("group", "author"), [("workers", f"root (uid {STRANGER})"), ("change", f"uid {STRANGER}")])
+@pytest.mark.parametrize(
+    ("group", "author"), [("workers", f"root (uid {OTHER_USER})"), ("change", f"uid {OTHER_USER}")]
+)
 def test_the_audit_names_the_real_user(cluster, clients, tmp_path, group, author):
     client = clients[group]
     client.config.set("a/b", group, author="root")
