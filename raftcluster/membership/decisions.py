@@ -250,6 +250,22 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
     return actions
 
 
+def _missing_endorsers(view: ClusterView, coming: Generation, local: NodeState) -> list[str]:
+    """Return the names of the members that are down, if the generation cannot be endorsed without them.
+
+    An excluded member that is back helps to decide, but may not endorse. So a cluster with a quorum could mint a
+    generation that neither comes into force nor can be aborted.
+    """
+    if not coming.excluded or view.head is None:
+        return []
+    voters = view.head.content().voters
+    endorsers = {*coming.holders(), *coming.leaving} & {*voters}
+    up = {local.node_id, *local.links}
+    if is_endorsed(voters, sorted(endorsers & up)):
+        return []
+    return sorted(view.members[each].name for each in endorsers - up)
+
+
 def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Action]:
     """Take a generation to its next phase when all members have reported, or at a deadline."""
     if local.node_id in coming.leaving:
@@ -259,6 +275,10 @@ def _advance(view: ClusterView, coming: Generation, local: NodeState) -> list[Ac
         if view.invited and view.time - coming.begun < GATHER_MS:
             return []
         if all(each in coming.requests for each in holders):
+            if down := _missing_endorsers(view, coming, local):
+                return [
+                    Propose(["abort", coming.number, f"{', '.join(down)} went down, and too few are left to sign it"])
+                ]
             if local.clock_ahead:  # It hands leadership over. A minted generation could not be aborted any more.
                 return []
             return [Mint(coming.number, {each: coming.requests[each] for each in holders})]

@@ -427,3 +427,23 @@ def test_renewal_at_two_thirds_of_the_certificates_life() -> None:
     assert decide(log.view, ALONE) == [], "not at once again"
     log.time += RETRY_MS
     assert decide(log.view, ALONE) == [Renew()]
+
+
+def test_a_generation_that_could_not_be_endorsed_is_aborted_instead_of_minted() -> None:
+    """n3 was down and is excluded. It is back now, so the cluster has a quorum although n2 has gone."""
+    log = three()
+    log.apply("rotate", "x", ["n3"], False)
+    number = log.pending().number
+    before = number - 1
+    for node in ("n1", "n2"):
+        log.apply("csr", number, node, node.encode())
+    local = NodeState(
+        "n1", True, 0, {number: b"n1"}, {before}, {before, number}, before, (before,), {"n2": before},
+        voters={"n1", "n2", "n3"}, rooted={before},
+    )  # fmt: skip
+    assert decide(log.view, local) == [Mint(number, {"n1": b"n1", "n2": b"n2"})]
+
+    (action,) = decide(log.view, replace(local, links={"n3": before}))
+    view = applied(log, action.command, ["leaving", "n2"], ["removed", "n2"])
+    assert view.pending is None
+    assert {each.node_id: each.role for each in view.live().values()} == {"n1": "voter", "n3": "voter"}
