@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import Any, TypeVar
 
 import click
+
+from raftcluster.errors import Refusal
 
 T = TypeVar("T")
 Cell = object
@@ -43,6 +46,23 @@ def result(value: T, show: str | Callable[[T], None]) -> None:
         click.echo(show)
     else:
         show(value)
+
+
+def raw(data: bytes) -> None:
+    """Write all of these bytes to standard output, or raise `Refusal`. An unbuffered stream may take only a part."""
+    sys.stdout.flush()
+    stream = getattr(
+        sys.stdout.buffer, "raw", sys.stdout.buffer
+    )  # What stays in a buffer would fail again at the exit.
+    rest = memoryview(data)
+    try:
+        while rest:
+            rest = rest[stream.write(rest) or 0 :]
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        problem = f"only {len(data) - len(rest)} of {len(data)} bytes were written: {error.strerror}"
+        raise Refusal(problem, subject="output", remedy="make room there, or write to another place") from error
 
 
 def change(value: Mapping[str, Any], show: str | Callable[[Any], None], *, is_changed: bool = True) -> None:

@@ -180,7 +180,7 @@ def export(id: str) -> None:
     if output.is_json():
         output.as_json({"id": id, "base64": base64.b64encode(message).decode()})
     else:
-        click.echo(message, nl=False)
+        output.raw(message)
 
 
 @quarantine.command()

@@ -80,7 +80,7 @@ def _show_links(found: list[DeskLinkDict]) -> None:
 def withdraw(link_id: str, reason: str) -> None:
     """End one link to the help desk, at every host. `web links` lists the ids."""
     link = control().withdraw_desk_link(link_id, reason=reason, author=author())
-    output.result({**link, "withdrawn": True}, f"the link {link['id']} of {link['name']} is withdrawn")
+    output.result({**link, "withdrawn": True}, output.text(f"the link {link['id']} of {link['name']} is withdrawn"))
 
 
 @web.command()

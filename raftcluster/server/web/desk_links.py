@@ -22,6 +22,7 @@ from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
 from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal import limits
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -137,7 +138,9 @@ def _read(node: CoreNode, key: str) -> DeskLink | None:
         return None
     match entry.value:
         case {"name": str(name), "expires": int(expires), "cluster": cluster, "sha256": str(digest)}:
-            if cluster == _cluster(node) and time.time() < expires:
+            # `config set` can store any value here, so the limits of an issue are applied again.
+            is_in_time = 0 < expires - time.time() <= (limits.WEB_CERTIFICATE_DAYS + 1) * 86_400
+            if cluster == _cluster(node) and is_in_time and name.isprintable():
                 return DeskLink(key.removeprefix(PREFIX), name, expires, entry.time, entry.author, digest)
     return None
 

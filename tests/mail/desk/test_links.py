@@ -154,3 +154,14 @@ def test_a_restore_revives_no_link(pair: Pair, tmp_path: Path) -> None:
     raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx9", listen=("127.0.0.1", free_ports(1)[0]))
     with Service(tmp_path / "new", policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=60):
         assert opens(WebClient(tmp_path / "new"), token) == 401
+
+
+def test_a_stored_link_that_no_issue_could_have_made_is_not_listed(pair):
+    config = pair.services[0].node.config
+    control = pair.webs[0].control
+    link = control.web_token(desk="Flo")
+    stored = config.get(f"help-desk/links/{link['id']}")
+    listed = control.desk_links()
+    config.set("help-desk/links/far", stored | {"expires": 10**13})
+    config.set("help-desk/links/hidden", stored | {"name": "\x1b[8m"})
+    assert control.desk_links() == listed

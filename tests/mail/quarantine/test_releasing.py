@@ -89,3 +89,15 @@ def test_neither_a_worker_nor_a_group_may_export() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.export")
     assert not call.workers
     assert not call.is_open_to("change")
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_an_export_that_is_cut_short_fails_plainly(host, tmp_path, monkeypatch, unbuffered):
+    monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    ident = host.hold(MESSAGE + b"text\r\n" * 50_000)
+    command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
+    with (tmp_path / "message.eml").open("wb") as file:
+        done = subprocess.run(["prlimit", "--fsize=65536", *command], stdout=file, stderr=subprocess.PIPE, text=True)
+    assert done.returncode == 4
+    assert done.stderr.startswith("error: only 65536 of ")
