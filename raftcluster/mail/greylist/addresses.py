@@ -20,6 +20,7 @@ from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sen
 _RECIPIENTS_KEPT: Final = 4_096
 _TAG: Final = re.compile(rb"(?:^|(?<==))(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=[^@])")
 _TAG_BEHIND: Final = re.compile(rb"(?:^|(?<==))prvs=(?![0-9]{4}[0-9a-f]{6}=)([^=]++)=[0-9]{4}[0-9a-f]{6}(?=@)")
+_SRS: Final = re.compile(rb"srs0[=+-][^=]+=[^=]+=([^=@]+)=(.+)@[^@]+")
 _TOKEN: Final = re.compile(rb"[0-9a-z]{8,}")
 _RANDOM: Final = re.compile(
     rb"^[0-9a-f]+$|[0-9][a-z]+[0-9]|[0-9]{8}|^(?=.{12}).*[0-9][a-z]|^(?=[a-z]{17}).*[b-df-hj-np-tv-z]{5}|.{24}"
@@ -90,6 +91,12 @@ def mailbox_of(address: bytes) -> bytes:
     """A local user's plain address without its extension."""
     local, at, domain = plain_address(address).rpartition(b"@")
     return (local.partition(b"+")[0] or local) + at + domain
+
+
+def without_srs(address: bytes) -> bytes:
+    """The sender in lower case that an SRS address stands for; any other address as it is."""
+    found = _SRS.fullmatch(address)
+    return found[2] + b"@" + found[1] if found else address
 
 
 def _masked(token: re.Match[bytes]) -> bytes:

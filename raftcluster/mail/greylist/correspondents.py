@@ -18,7 +18,7 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.request_ids import draws_one_id
-from raftcluster.mail.greylist.addresses import mailbox_of, plain_address
+from raftcluster.mail.greylist.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
@@ -132,7 +132,8 @@ def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""
     try:
-        user, correspondent = mailbox_of(normal_recipient(sender)), plain_address(normal_sender(recipient))
+        user = mailbox_of(without_srs(normal_recipient(sender)))
+        correspondent = plain_address(normal_sender(recipient))
     except Rejected:
         return b""
     domains = {each.rpartition(b"@")[2] for each in (user, correspondent) if b"@" in each and len(each) <= PATH_BYTES}

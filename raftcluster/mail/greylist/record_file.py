@@ -295,7 +295,15 @@ def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> lis
         raise ValueError(f"does not begin with {tag}")
     if len(cells) != len(names):
         raise ValueError(f"has {len(cells)} columns, not {len(names)}")
-    return [_FROM_CSV.get(name, str)(cell) for name, cell in zip(names, cells, strict=True)]
+    return [_from_cell(name, cell) for name, cell in zip(names, cells, strict=True)]
+
+
+def _from_cell(name: str, cell: str) -> Any:
+    try:
+        return _FROM_CSV.get(name, str)(cell)
+    except (ValueError, KeyError):
+        problem = f"has {cell!r:.40} in the column {name}, which an export never has; a spreadsheet may have changed it"
+        raise ValueError(problem) from None
 
 
 def _cells(line: str) -> list[str]:

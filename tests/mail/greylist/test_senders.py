@@ -340,3 +340,8 @@ def test_a_damaged_check_is_rejected_or_decided(site: Site) -> None:
     damaged = [whole[:end] for end in range(len(whole))] + [whole[:-1] + bytes([last]) for last in range(256)]
     results = LocalHost([GreylistMachine()]).entry("greylist", [*damaged, ["aliases", [[b"", 1]]], ["aliases", 1]])
     assert set(map(type, results)) == {bytes, Rejected}
+
+
+def test_a_user_whose_address_was_rewritten_by_srs_gets_the_answer(site):
+    assert site.greylist.correspondents.add([("SRS0=Ab1c=X2=example.org=Box@forward.example", ANNA)]) == 1
+    assert site.ask() == "correspondent"
