@@ -29,6 +29,7 @@ from bisect import bisect_left
 from collections import Counter, OrderedDict, deque
 from collections.abc import Collection, Sequence
 from functools import cache, partial
+from operator import attrgetter
 from typing import Final
 
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
@@ -74,6 +75,7 @@ NOT_AT_RCPT: Final = (
     "put check_policy_service into smtpd_recipient_restrictions"
 )
 
+_CLIENT: Final = attrgetter("client")
 
 _Answers = Sequence[Verdict | RaftclusterError | None]
 """None stands for the end of the deadline."""
@@ -119,6 +121,9 @@ class PolicyServer:
         self.durations = [0] * (len(DURATION_BOUNDS) + 1)
         """The number of checks that took up to each of `DURATION_BOUNDS` seconds, and longer."""
         self.total_duration = 0.0
+        self.asked_at = 0.0
+        """The time of the last request in seconds since the epoch, or 0 if there was none."""
+        self._exempt: frozenset[str] = frozenset()
         self._problems = QuietLog(log)
         self._has_seen_rcpt = False
         self._other_state = ""
@@ -157,6 +162,10 @@ class PolicyServer:
     def postfix_line(self) -> str:
         """The restriction for Postfix's main.cf."""
         return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
+
+    def exempt(self, clients: frozenset[str]) -> None:
+        """From now on, have no opinion about the mail from these addresses. Any thread may call this."""
+        self._exempt = clients
 
     def stats(self) -> dict[str, int]:
         """Return the number of current connections, and the counters since the start.
@@ -209,7 +218,11 @@ class PolicyServer:
             poller.read(readable, self._checks)
         if self._checks:
             checks, self._checks = self._checks, {}
-            self._submit(checks)
+            self.asked_at = time.time()
+            if self._exempt and not self._exempt.isdisjoint(map(_CLIENT, checks.values())):
+                self._answer_exempt(checks)
+            if checks:
+                self._submit(checks)
         now = time.monotonic()
         if now >= until:
             for batch in self._batches:
@@ -227,11 +240,21 @@ class PolicyServer:
             return None
         self._counts["requests"] += 1
         self._counts["no_opinion"] += 1
+        self.asked_at = time.time()
         if is_outgoing(request):
             self._greylist.correspondents.submit(request.get("sender", ""), request.get("recipient", ""))
         elif not self._has_seen_rcpt:
             self._note_state(request.get("protocol_state", ""))
         return NO_OPINION
+
+    def _answer_exempt(self, checks: dict[PolicyConnection, Mail]) -> None:
+        """Answer the checks of exempt clients, and take them out."""
+        for connection in [each for each, mail in checks.items() if mail.client in self._exempt]:
+            del checks[connection]
+            self._counts.update(("requests", "no_opinion"))
+            if connection in self._connections:
+                connection.answer(NO_OPINION, time.monotonic())
+                self._poller.unflushed.add(connection)
 
     def _submit(self, checks: dict[PolicyConnection, Mail]) -> None:
         self._counts["requests"] += len(checks)
