@@ -56,10 +56,10 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     found = raftcluster.move_in(
         client.greylist, predecessor, *sources, restriction=restriction, author=author(), **options
     )
-    output.result(found, _show)
+    output.result(found, lambda found: _show(found, has_policy_server=bool(restriction)))
 
 
-def _show(found: dict[str, Any]) -> None:
+def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     click.echo(f"Read {output.text(found['sources'])}.\n")
     counts = [[title, found[name]] for name, title in _COUNTS.items() if found[name]]
     counts += [[f"entries of {each['file']}", each["entries"]] for each in found["lists"]]
@@ -75,7 +75,7 @@ def _show(found: dict[str, Any]) -> None:
     _section("Note:", found["notes"])
     if found["main_cf"]:  # They are not indented, which in main.cf would continue the line above.
         click.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
-    else:
+    elif not has_policy_server:
         click.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")
     if found["dry_run"]:
         click.echo("\nThis was a dry run: nothing was changed.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -54,14 +55,21 @@ def postfix() -> None:
 def lines(config_dir: Path | None, **given: Any) -> None:
     """Print the postconf commands that this site needs.
 
-    The printed commands keep your existing settings. If Postfix needs no change, no commands are printed. Read the
+    The printed commands keep your existing settings. If Postfix needs no change, no commands are printed. A feature
+    that cannot be added safely gets none either: the command then says what to do by hand, and exits with 4. Read the
     commands, and then run them as root:
 
     \b
       raftcluster postfix lines | sh -e && postfix reload
     """
-    found = raftcluster.postfix_lines(_use(given), config_dir)
-    output.result({"lines": found}, _show_lines)
+    from raftcluster.mail.postfix.api import edits_for  # Other commands start faster without these rules.
+
+    edits = edits_for(_use(given, _status(given)), config_dir)
+    output.result({"lines": edits.lines}, _show_lines)
+    for refusal in edits.refusals:  # A pipe to sh swallows the comment that says the same.
+        click.echo(output.text(f"error: {refusal}"), err=True)
+    if edits.refusals:
+        click.get_current_context().exit(edits.refusals[0].exit_code)
 
 
 def _show_lines(result: dict[str, list[str]]) -> None:
@@ -79,23 +87,51 @@ def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
     The command checks greylisting, shared tables and the quarantine, and prints a remedy for each finding. An error
     means that mail is lost or stalls. A warning means that mail flows, but not as intended. The exit code is 16 if
     there is an error or a warning. It is 0 if there is neither, or if Postfix is not installed.
+
+    It also greets this host's SMTP ports and policy services, without sending mail. It lists what it has seen, and what
+    it could not judge.
     """
-    found = raftcluster.check_postfix(_use(given), config_dir)
-    findings = [dataclasses.asdict(each) for each in found or ()]
-    output.result({"has_postfix": found is not None, "findings": findings}, _show_findings)
-    ctx.exit(ChecksFailed.exit_code if findings else 0)
+    from raftcluster.mail.postfix.examination import Examination, examine
+
+    status = _status(given)
+    found = examine(_use(given, status), config_dir)
+    result: dict[str, Any] = {"has_postfix": found is not None, **dataclasses.asdict(found or Examination([]))}
+    policy = (status or {}).get("policy", {})
+    if found is not None and "asked_ms" in policy:
+        when = (
+            f"was last asked at {output.moment(policy['asked_ms'])}"
+            if policy["asked_ms"]
+            else "has not been asked since its start"
+        )
+        result["seen"].append(f"The node's policy server {when}.")
+    output.result(result, _show_examination)
+    ctx.exit(ChecksFailed.exit_code if result["findings"] else 0)
 
 
-def _show_findings(result: dict[str, Any]) -> None:
+def _show_examination(result: dict[str, Any]) -> None:
     for each in result["findings"]:
         click.echo(output.text(f"{each['level']}: {each['feature']}: {each['setting']}"))
         click.echo(f"  {output.text(each['problem'])}")
         click.echo(f"  {output.text(each['remedy'])}")
+    for title, key in (("Seen:", "seen"), ("Not judged:", "unjudged")):
+        if result[key]:
+            click.echo("\n  ".join([title, *map(output.text, result[key])]))
     if not result["findings"]:
-        click.echo("Nothing was found." if result["has_postfix"] else "This host has no Postfix.")
+        click.echo("Nothing was found in what was seen." if result["has_postfix"] else "This host has no Postfix.")
 
 
-def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:
+def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:
+    """Return the status of the running node, or None if none runs and the options name a feature."""
+    try:
+        return control().status()
+    except NotRunning as error:
+        if all(given[name] in (None, "", "none") for name in _FEATURES):
+            error.remedy = "start `raftcluster serve`, or name the features with --policy, --quarantine or --files"
+            raise
+        return None
+
+
+def _use(given: dict[str, Any], status: Mapping[str, Any] | None) -> raftcluster.PostfixUse:
     """Return what the running node offers, with the values of the options in the place of its own."""
     changes = {name: value for name, value in given.items() if value}
     for name in _FEATURES:
@@ -103,11 +139,5 @@ def _use(given: dict[str, Any]) -> raftcluster.PostfixUse:
             changes[name] = None
     if changes.get("files"):
         changes["files"] = os.path.abspath(changes["files"])
-    try:
-        use = raftcluster.PostfixUse.from_status(control().status())
-    except NotRunning as error:
-        if not any(changes.get(name) for name in _FEATURES):
-            error.remedy = "start `raftcluster serve`, or name the features with --policy, --quarantine or --files"
-            raise
-        use = raftcluster.PostfixUse()
+    use = raftcluster.PostfixUse() if status is None else raftcluster.PostfixUse.from_status(status)
     return dataclasses.replace(use, **changes)

@@ -19,6 +19,25 @@ SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
 POSTCONF_SECONDS: Final = 10.0
 """One run of `postconf` may take this long."""
 
+MAPPINGS: Final = (
+    "virtual_alias_maps",
+    "canonical_maps",
+    "recipient_canonical_maps",
+    "sender_canonical_maps",
+    "masquerade_domains",
+    "always_bcc",
+    "sender_bcc_maps",
+    "recipient_bcc_maps",
+)
+"""The parameters that `no_address_mappings` turns off."""
+
+_REFERENCE: Final = re.compile(r"\$(?:(\w+)|\{\s*(\w+)\s*\}|\((\w+)\))")
+_CONDITION: Final = re.compile(r"\$(?:\$|[{(]\s*(?:\{|\w+\s*[?:]))")
+"""This matches what only `postconf` can expand."""
+_PATTERN: Final = re.compile(r"(?:!*([^\w\s!])(?:\\.|(?!\1)[^\\])*\1[a-zA-Z]*)+")
+_KEY: Final = re.compile(r'(?:[^\s"\\]+|\\.?|"(?:[^"\\]|\\.)*"?)*', re.ASCII)
+"""A key ends at the first white space that is neither quoted nor escaped."""
+
 
 @dataclass(frozen=True, slots=True)
 class Finding:
@@ -59,7 +78,11 @@ class Configuration:
 
     def __init__(self, directory: str | os.PathLike[str] | None) -> None:
         self._directory = directory
-        self.parameters: Mapping[str, str] = to_parameters(postconf("-x", directory=directory))
+        self._expansions: dict[tuple[str, ...], str] = {}
+        listing = _run_postconf(("-x",), directory)
+        self.unused: list[str] = re.findall(r"unused parameter: ([^=\s]+)=", listing.stderr)
+        """The names that main.cf or master.cf sets, and that mean nothing to Postfix."""
+        self.parameters: Mapping[str, str] = to_parameters(listing.stdout)
         """All parameters of main.cf, also those that have their default, with each `$name` expanded."""
         overrides = to_parameters(postconf("-xP", directory=directory))
         entries = (self._to_service(line, overrides) for line in postconf("-M", directory=directory).splitlines())
@@ -80,7 +103,54 @@ class Configuration:
         """Return a parameter's expanded value, as `service` sees it if one is given. An unknown one is empty."""
         if service is not None and name in service.overrides:
             return service.overrides[name]
+        if service is not None and service.overrides and any("/" in each for each in self.sources(name, service)):
+            return self.expand(self.as_written(name), service)
         return self.parameters.get(name, "")
+
+    def is_on(self, name: str, service: MasterService | None = None) -> bool:
+        """Return True if a parameter is `yes`."""
+        return self.value(name, service).lower() == "yes"
+
+    def classes(self, service: MasterService | None = None) -> list[str]:
+        """Return the names of the site's own lists of restrictions."""
+        return split_list(self.value("smtpd_restriction_classes", service))
+
+    @cached_property
+    def table_types(self) -> list[str]:
+        """The types of tables that this Postfix can open."""
+        return postconf("-m", directory=self._directory).split()
+
+    def opened_type(self, kind: str) -> str:
+        """Return the type that Postfix opens for a table of this type. Since 3.11 it can redirect Berkeley DB's."""
+        successor = {"hash": "default_database_type", "btree": "default_cache_db_type"}.get(kind)
+        is_redirecting = self.value("non_bdb_migration_level").startswith("enable-")
+        return self.value(successor) if successor and is_redirecting else kind
+
+    def expand(self, text: str, service: MasterService | None = None) -> str:
+        """Return a text with each `$name` and each condition replaced, as `service` would do it."""
+        if not _CONDITION.search(text):
+            return _REFERENCE.sub(lambda found: self.value(referenced_name(found[0]), service), text)
+        used = {each for name in _names_in(text) for each in self.sources(name, service) if "/" in each}
+        own = (f"-o{each.rpartition('/')[2]}={self.as_written(each)}" for each in sorted(used))
+        arguments = ("-xh", *own, f"-osmtpd_banner={text}", "smtpd_banner")  # Any known parameter can carry the text.
+        if arguments not in self._expansions:
+            self._expansions[arguments] = postconf(*arguments, directory=self._directory).strip()
+        return self._expansions[arguments]
+
+    def sources(self, name: str, service: MasterService | None = None) -> set[str]:
+        """Return the settings of whose texts the service's parameter is made: its own, and those of its `$name`s."""
+        found: set[str] = set()
+        waiting = [name]
+        while waiting:
+            setting = self.setting(waiting.pop(), service)
+            if setting not in found:
+                found.add(setting)
+                waiting += _names_in(self.as_written(setting))
+        return found
+
+    def has(self, setting: str) -> bool:
+        """Return True if this is one of `settings`."""
+        return setting in self._written
 
     def setting(self, name: str, service: MasterService | None = None) -> str:
         """Return where `service` gets a parameter from: `smtp/inet/NAME` if it overrides it, and else the name."""
@@ -99,7 +169,10 @@ class Configuration:
 
     @cached_property
     def _written(self) -> dict[str, str]:
-        return to_parameters(postconf(directory=self._directory) + postconf("-P", directory=self._directory))
+        written = to_parameters(postconf(directory=self._directory) + postconf("-P", directory=self._directory))
+        # Such a text is a default of Postfix and not the administrator's, who would hardly recognize it.
+        defaults = [name for name in self.parameters if written.get(name, "").startswith("${{$compatibility_level}")]
+        return written | {name: self.parameters[name] for name in defaults}
 
     def _to_service(self, line: str, overrides: Mapping[str, str]) -> MasterService | None:
         fields = line.split(None, 8)
@@ -134,8 +207,32 @@ def read_configuration(directory: str | os.PathLike[str] | None = None) -> Confi
         raise
 
 
+def change_times(directory: Path) -> list[int] | None:
+    """Return when main.cf and master.cf last got another content, owner or mode, or None if one is missing."""
+    try:
+        return [os.stat(directory / name).st_ctime_ns for name in ("main.cf", "master.cf")]
+    except OSError:
+        return None
+
+
 def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -> str:
     """Return what `postconf` prints. Raises `Refusal` if it is not installed, fails or does not end."""
+    return _run_postconf(arguments, directory).stdout
+
+
+def look_up(key: str, table: str, directory: Path) -> str | None:
+    """Return what `postmap` finds for a key, which is empty if it finds nothing. Return None if it cannot be run."""
+    command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
+    try:
+        done = subprocess.run(command, capture_output=True, errors="replace", timeout=POSTCONF_SECONDS, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    return done.stdout.strip()
+
+
+def _run_postconf(
+    arguments: tuple[str, ...], directory: str | os.PathLike[str] | None
+) -> subprocess.CompletedProcess[str]:
     program = find("postconf")
     if program is None:
         raise Refusal("postconf is not installed", subject="postconf", remedy="run this on a host with Postfix")
@@ -156,7 +253,7 @@ def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -
     if done.returncode:
         reason = done.stderr.strip().rpartition("\n")[2][:200] or f"postconf has ended with status {done.returncode}"
         raise Refusal(f"Postfix's configuration cannot be checked: {reason}", subject="postconf")
-    return done.stdout
+    return done
 
 
 def find(program: str) -> str | None:
@@ -166,18 +263,41 @@ def find(program: str) -> str | None:
 
 def split_list(value: str) -> list[str]:
     """Split a value at commas and spaces, as Postfix does. What stands in braces stays in one item."""
-    items = [""]
-    depth = 0
-    for character in value:
-        if depth == 0 and character in ", \t\r\n":
-            items.append("")
-            continue
-        if character == "{":
+    return [value[start:end] for start, end in item_spans(value)]
+
+
+def item_spans(value: str) -> list[tuple[int, int]]:
+    """Return where each item of `split_list` begins and ends."""
+    spans = []
+    start = depth = 0
+    for sign in re.finditer(r"[{}, \t\r\n]", value):
+        if sign[0] == "{":
             depth += 1
-        elif character == "}" and depth:
-            depth -= 1
-        items[-1] += character
-    return [each for each in items if each]
+        elif sign[0] == "}":
+            depth = max(0, depth - 1)
+        elif depth == 0:
+            spans.append((start, sign.start()))
+            start = sign.end()
+    return [(start, end) for start, end in (*spans, (start, len(value))) if start < end]
+
+
+def split_entry(kind: str, line: str) -> tuple[str, str]:
+    """Return the key and the value in a logical line of a table of this type. `if` and `endif` have no value."""
+    if kind in ("cidr", "pcre", "regexp") and re.match(r"(?:end)?if\b", line, re.IGNORECASE):
+        return line, ""
+    key = (kind in ("pcre", "regexp") and _PATTERN.match(line)) or _KEY.match(line)
+    assert key is not None  # The last pattern also matches the empty text.
+    return key[0], line[key.end() :].strip()
+
+
+def referenced_name(item: str) -> str:
+    """Return the name if the whole item is `$name` or `${name}`, and else an empty text."""
+    found = _REFERENCE.fullmatch(item)
+    return "".join(found.groups("")) if found else ""
+
+
+def _names_in(text: str) -> list[str]:
+    return re.findall(r"\$[{(]?\s*(\w+)", text)
 
 
 def to_parameters(output: str) -> dict[str, str]:

@@ -13,6 +13,7 @@ import raftcluster
 from raftcluster import PostfixUse, check_postfix
 from raftcluster.mail import postconf
 from raftcluster.mail.postfix import extension
+from raftcluster.mail.postfix.moving_in import move_lines
 from tests.e2e.quarantine_lines import MAIN_LINES, MASTER_LINES
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -21,6 +22,9 @@ POLICY = ("--policy", "127.0.0.1:10023")
 QUARANTINE = ("--quarantine", "127.0.0.1:9779")
 ASK = "check_policy_service { inet:127.0.0.1:10023, timeout=5s, default_action=DUNNO }"
 OWN_CLIENTS = "permit_mynetworks, permit_sasl_authenticated"
+LISTED_ASK = f"reject_unlisted_recipient, {ASK}"
+RELAYING = "smtpd_relay_restrictions"
+PARTNERS = "check_client_access inline:{192.0.2.5=OK}"
 RECIPIENTS = "smtpd_recipient_restrictions"
 PORT = "127.0.0.1:9780/inet"
 SERVICES = """\
@@ -44,7 +48,9 @@ class Site:
 
     def __init__(self, folder: Path, main: str, master: str = "") -> None:
         self.folder = folder
-        (folder / "main.cf").write_text(f"compatibility_level = 3.6\nmyhostname = mx.example.org\n{main}\n")
+        # Its own queue directory shows `check` that this Postfix does not run.
+        common = f"compatibility_level = 3.6\nmyhostname = mx.example.org\nqueue_directory = {folder}\n"
+        (folder / "main.cf").write_text(f"{common}{main}\n")
         (folder / "master.cf").write_text(f"{_without_repeated(SERVICES, master)}{master}\n")
         self._age()
 
@@ -136,23 +142,26 @@ def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: s
 @pytest.mark.parametrize(
     ("main", "expected"),
     [
-        ("", f"{OWN_CLIENTS}, reject_unauth_destination, {ASK}"),
-        ("smtpd_relay_restrictions = permit_tls_clientcerts, reject_unauth_destination", f"{OWN_CLIENTS}, {ASK}"),
+        ("", f"{OWN_CLIENTS}, {LISTED_ASK}"),
         (
-            f"{RECIPIENTS} = {OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example permit {ASK}",
-            f"{OWN_CLIENTS}, reject_unauth_destination, reject_rbl_client bl.example, {ASK}, permit",
+            "smtpd_relay_restrictions = permit_tls_clientcerts, reject_unauth_destination",
+            f"{OWN_CLIENTS}, permit_tls_clientcerts, {LISTED_ASK}",
+        ),
+        (
+            f"{RECIPIENTS} = {OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example permit",
+            f"{OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example {LISTED_ASK}, permit",
         ),
         (
             f"usual = {OWN_CLIENTS}, reject_unauth_destination, permit\n{RECIPIENTS} = $usual",
-            f"{OWN_CLIENTS}, reject_unauth_destination, {ASK}, permit",
+            f"{OWN_CLIENTS}, reject_unauth_destination, {LISTED_ASK}, permit",
         ),
         (
             f"{RECIPIENTS} = permit_mynetworks, check_recipient_access static:OK, reject",
-            f"permit_mynetworks, {ASK}, check_recipient_access static:OK, reject",
+            f"permit_mynetworks, {LISTED_ASK}, check_recipient_access static:OK, reject",
         ),
         (
             f"{RECIPIENTS} = permit_mynetworks, permit_auth_destination, reject",
-            f"permit_mynetworks, {ASK}, permit_auth_destination, reject",
+            f"permit_mynetworks, {LISTED_ASK}, permit_auth_destination, reject",
         ),
     ],
 )
@@ -166,19 +175,23 @@ def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path
     site = Site(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
     assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
     site.set_up(*POLICY)
-    assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination, {OWN_CLIENTS}, {ASK}"
+    assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination,{OWN_CLIENTS}, {LISTED_ASK}"
     assert site.value(RECIPIENTS) == ""
 
 
 @pytest.mark.parametrize(
     ("main", "expected"),
     [
-        (f"{RECIPIENTS} = {ASK.replace('127.0.0.1', 'localhost')}", []),
-        (f"smtpd_client_restrictions = {ASK}", []),
+        (f"{RECIPIENTS} = permit_mynetworks, {ASK.replace('127.0.0.1', 'localhost')}", []),
+        (f"smtpd_client_restrictions = permit_mynetworks, {ASK}", []),
+        (f"{RECIPIENTS} = {ASK}, permit_auth_destination, permit_mynetworks, reject", [RECIPIENTS]),
+        (f"{RELAYING} = {PARTNERS}, reject_unauth_destination\n{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", [RECIPIENTS]),
+        (f"{RECIPIENTS} = permit_mynetworks, warn_if_reject {ASK}", [RECIPIENTS]),
+        (f"{RECIPIENTS} = permit_mynetworks, check_sender_access static:OK, {ASK}", [RECIPIENTS]),
         (f"smtpd_restriction_classes = slow\nslow = {ASK}\n{RECIPIENTS} = check_client_access static:slow", []),
         (f"smtpd_restriction_classes = slow\nslow = {ASK}", [RECIPIENTS]),
         (f"{RECIPIENTS} = {ASK.replace('10023', '10024')}", [RECIPIENTS]),
-        (f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10023", [RECIPIENTS]),
+        (f"{RECIPIENTS} = permit_mynetworks, check_policy_service inet:127.0.0.1:10023", [RECIPIENTS]),
         (f"smtpd_data_restrictions = {ASK}", ["smtpd_data_restrictions"]),
         (f"smtpd_delay_reject = no\nsmtpd_client_restrictions = {ASK}", ["smtpd_client_restrictions"]),
     ],
@@ -188,7 +201,9 @@ def test_warnings_about_greylisting(main: str, expected: list[str], tmp_path: Pa
 
 
 def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
-    site = Site(tmp_path, f"queue_directory = /queue\n{RECIPIENTS} = check_policy_service unix:/run/policy")
+    site = Site(
+        tmp_path, f"queue_directory = /queue\n{RECIPIENTS} = permit_mynetworks, check_policy_service unix:/run/policy"
+    )
     assert site.findings("--policy", "unix:/run/policy") == [("error", RECIPIENTS)]
     assert "{ unix:private/policy, " in site.command("lines", "--policy", "unix:/queue/private/policy").stdout
 
@@ -214,7 +229,8 @@ def test_a_change_of_the_manuals_lines_that_loses_or_stalls_mail_is_an_error_whi
     site = Site(tmp_path, RSPAMD + ALIASES + MAIN_LINES, RETURN_PORT + MASTER_LINES)
     assert site.findings(*QUARANTINE) == []
     site.run(f"postconf -c {tmp_path} {change}")
-    assert site.findings(*QUARANTINE) == [("error", expected or f"{PORT}/receive_override_options")]
+    unscanned = [("error", f"{PORT}/receive_override_options"), ("warning", "milter_header_checks")]
+    assert site.findings(*QUARANTINE) == ([("error", expected)] if expected else unscanned)
     site.set_up(*QUARANTINE)
     assert site.findings(*QUARANTINE) == []
 
@@ -286,7 +302,11 @@ smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permi
         ("", (*QUARANTINE, "--release", "127.0.0.1:25"), 4, "give the node a free port"),
         (AMAVIS, QUARANTINE, 4, "no service at which a content filter of smtp/inet hands mail back"),
         ("mail_version = 2.10.1", POLICY, 4, "Postfix 2.10.1 is too old"),
-        ("no equals sign", POLICY, 4, "line 3"),
+        (f"{RECIPIENTS} = permit_mynetwork", POLICY, 4, "`permit_mynetwork` is neither a known restriction"),
+        (f"{RECIPIENTS} = check_policy_service unix:postgrey/socket", POLICY, 4, "raftcluster greylist move-in"),
+        (f"{RECIPIENTS} = warn_if_reject {ASK}", POLICY, 4, "remove warn_if_reject"),
+        (f"{RECIPIENTS} = $own\nown = permit_mynetworks, ${RECIPIENTS}", POLICY, 4, "cannot be checked"),
+        ("no equals sign", POLICY, 4, "line 4"),
     ],
 )
 def test_no_line_is_printed_if_they_cannot_all_be_right(
@@ -321,7 +341,7 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
         def is_raised() -> bool:
             return "postfix-unchecked" in service.node.status()["alarms"]
 
-        eventually(lambda: "main.cf, line 3" in run(directory, "health").stdout)
+        eventually(lambda: "main.cf, line 4" in run(directory, "health").stdout)
         health = run(directory, "health")
         assert health.returncode == 1
         assert "run `raftcluster postfix check` on that host as the node's user" in health.stdout
@@ -333,3 +353,125 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
         eventually(is_raised)
         (tmp_path / "main.cf").unlink()
         eventually(lambda: not is_raised())
+
+
+def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
+    site = Site(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
+    done = site.command("lines", *POLICY, *QUARANTINE)
+    assert done.returncode == 4
+    assert PARTNERS in done.stderr and f"add `{ASK}` by hand" in done.stderr
+    site.run(done.stdout)
+    assert site.findings(*POLICY, *QUARANTINE) == [("warning", RECIPIENTS)]
+
+
+@pytest.mark.parametrize(
+    "mistyped",
+    [
+        ASK.removesuffix("}"),
+        ASK.replace("DUNNO", "DEFER_IF_PERMIT try later"),
+        ASK.replace("timeout", "timout"),
+        f"{ASK} # greylisting",
+        f"{ASK}, check_client_access",
+        f"check_client_access hsah:/etc/access, {ASK}",
+    ],
+)
+def test_a_typing_error_that_stops_mail_is_an_error_of_the_nodes_own_check(mistyped, tmp_path):
+    Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {mistyped}")
+    first, *_ = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
+    assert (first.level, first.setting) == ("error", RECIPIENTS)
+
+
+def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
+    table = "socketmap:unix:private/maps:clients"
+    site = Site(
+        tmp_path, f"smtpd_peername_lookup = no\n{RECIPIENTS} = {OWN_CLIENTS}, check_client_access {table}, {ASK}"
+    )
+    seen, unjudged = site.command("check", *POLICY).stdout.split("Not judged:")
+    assert f"smtp/inet asks the policy server in {RECIPIENTS}" in seen and "large providers wait" in seen
+    assert f"{table} was not read" in unjudged and "Postfix does not run" in unjudged
+
+
+def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
+    main = f"""{RSPAMD}content_filter = smtp:[127.0.0.1]:10024
+{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
+{MAIN_LINES.replace("X-Spam: ", "X-Spam(-Flag)?:[[:space:]]*")}"""
+    partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
+    said = Site(tmp_path, main, partners + RETURN_PORT + MASTER_LINES).command("check", *POLICY, *QUARANTINE).stdout
+    assert "2525/inet lets clients relay" in said
+    assert "also acts at submission/inet" in said
+    assert "never scanned" in said
+
+
+def test_two_instances_with_one_port_for_released_mail_are_an_error(tmp_path, monkeypatch):
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
+    (tmp_path / "second").mkdir()
+    first = Site(tmp_path, f"multi_instance_directories = {tmp_path}/second\n{RSPAMD}{MAIN_LINES}", MASTER_LINES)
+    second = Site(tmp_path / "second", RSPAMD + MAIN_LINES, MASTER_LINES)
+    assert first.findings(*QUARANTINE) == second.findings(*QUARANTINE) == [("error", PORT)]
+
+
+def test_a_comment_of_the_lines_has_no_control_character_of_a_table(tmp_path):
+    (tmp_path / "rules").write_text("/^X-Spam: Yes/ FILTER quarantine:\x1b[8m\n")
+    lines = Site(tmp_path, f"header_checks = regexp:{tmp_path}/rules").command("lines", *QUARANTINE, "--json").stdout
+    assert all(each.isprintable() for each in json.loads(lines)["lines"]) and "x1b[8m" in lines
+
+
+def test_the_proxy_learns_of_the_table_changed(tmp_path):
+    (tmp_path / "shared").mkdir()
+    for name in ("changed", "changed.db", "clients.cidr"):
+        (tmp_path / "shared" / name).touch()
+    table = f"proxy:cidr:{tmp_path}/shared/clients.cidr"
+    site = Site(tmp_path, f"smtpd_client_restrictions = check_client_access {table}\nproxy_read_maps = {table}")
+    files = ("--files", f"{tmp_path}/shared")
+    site.set_up(*files)
+    assert site.value("proxy_read_maps") == f"{table}, proxy:hash:{tmp_path}/shared/changed"
+    assert site.findings(*files) == []
+    site.run(f"postconf -c {tmp_path} proxy_read_maps={table}")
+    assert site.findings(*files) == [("error", "smtpd_client_restrictions")]
+
+
+POSTGREY = "check_policy_service inet:[::1]:60000"
+ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reject -o smtpd_recipient_restrictions="
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "lines", "note"),
+    [
+        (
+            f"{RECIPIENTS} = check_policy_service unix:spf {POSTGREY},permit",
+            "",
+            [f"{RECIPIENTS} = check_policy_service unix:spf {ASK},permit"],
+            "",
+        ),
+        (f"smtpd_restriction_classes = slow\nslow = {POSTGREY}", "", [f"slow = {ASK}"], ""),
+        (
+            f"grey = {{ inet:localhost:60000, {{ timeout = 9s }} }}\n{RECIPIENTS} = check_policy_service $grey",
+            "",
+            [f"{RECIPIENTS} = {ASK}"],
+            "",
+        ),
+        (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"], ""),
+        (
+            "",
+            f"2525 inet n - n - - smtpd -o {{ {RECIPIENTS} = {POSTGREY} }}",
+            [f"raftcluster_2525_{RECIPIENTS} = {ASK}"],
+            "postconf -P '2525/inet/",
+        ),
+        (f"{RECIPIENTS} = check_client_access static:{{{POSTGREY}}}", "", [], "by hand"),
+        (f"{RECIPIENTS} = check_policy_service unix:private/postgrey", "", [], "still asks unix:private/postgrey"),
+        (
+            f"{RELAYING} = {OWN_CLIENTS}, {PARTNERS}, reject_unauth_destination",
+            ONLY_PORT_25,
+            [f"{RELAYING} = {OWN_CLIENTS}, {PARTNERS}, reject_unauth_destination, {LISTED_ASK}"],
+            "does not ask postgrey",
+        ),
+        ("", "", [], "see `raftcluster postfix lines`"),
+    ],
+)
+def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
+    main, master, lines, note, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("MAIL_CONFIG", str(Site(tmp_path, main, master).folder))
+    found = move_lines("postgrey", "60000", ASK)
+    assert found.main_cf == lines
+    assert note in " ".join(found.notes) and bool(found.notes) == bool(note)

@@ -72,7 +72,7 @@ MAIL_FEATURES = {
     "quarantine": "greylist maillog",
     "files": "",
     "desk": "greylist quarantine",
-    "postfix": "files policy quarantine",
+    "postfix": "files greylist policy quarantine",
 }
 """The folders of `mail`, each with those others that it may import."""
 CLI_IMPORTS = (
@@ -90,11 +90,14 @@ CLI_IMPORTS = (
     "raftcluster.internal.without_mail",
     "raftcluster.lifecycle.stopped_host",
     "raftcluster.mail.files.limits",
+    "raftcluster.mail.postfix.api",
+    "raftcluster.mail.postfix.examination",
     "raftcluster.mail.text",
 )
 """The command line uses the public API only, the limits of what it reads, and the escaping of what mail says.
 
-It also asks the library why a node does not run, and knows the types of a client's results and errors.
+It also asks the library why a node does not run, and knows the types of a client's results and errors. About Postfix
+it prints more than the public calls return.
 """
 
 STATE_MACHINES = {
@@ -128,7 +131,7 @@ OWNERS = {
     "rich": "raftcluster.cli.",
     "socket": "raftcluster.transport.sockets raftcluster.events.system_log"
     " raftcluster.mail.policy.batch_io raftcluster.mail.policy.listeners raftcluster.mail.policy.poller"
-    " raftcluster.mail.greylist.dns.resolver"
+    " raftcluster.mail.greylist.dns.resolver raftcluster.mail.postfix.probes"
     " raftcluster.mail.greylist.dns.spf",  # only to convert addresses
     "_socket": "raftcluster.mail.greylist.lists.networks raftcluster.mail.greylist.dns.wire"
     " raftcluster.mail.greylist.dns.nameservers",
@@ -241,6 +244,8 @@ def _package_offences(module: str, target: str, deterministic: bool) -> Iterator
 def _mail_offences(module: str, target: str) -> Iterator[str]:
     feature = module.removeprefix("raftcluster.mail.").partition(".")[0]
     other = target.removeprefix("raftcluster.mail.").partition(".")[0]
+    if module.startswith(IMPORTERS) and target == "raftcluster.mail.postfix.moving_in":
+        return  # There is one editor of Postfix's settings.
     if feature in MAIL_FEATURES and other in MAIL_FEATURES and other not in (feature, *MAIL_FEATURES[feature].split()):
         yield f"{feature} imports {target}"
 

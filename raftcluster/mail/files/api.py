@@ -26,9 +26,9 @@ from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare
-from raftcluster.mail.files.usage import find_uses
+from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
-from raftcluster.mail.postconf import find, read_configuration
+from raftcluster.mail.postconf import Configuration, find, read_configuration
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
 FILES_BYTES: Final = 16 * MIB
@@ -131,8 +131,9 @@ class SharedFiles:
     ) -> FileChange:
         """Store the text of a file, unless the file has that text already.
 
-        If this host has Postfix, its `postmap` checks the text first. An entry that repeats another is stored as a
-        comment. The hosts write the file afterwards, and `results` waits for them.
+        If this host has Postfix, its `postmap` checks the text first, and a line is refused that the setting which
+        names the file cannot use. An entry that repeats another is stored as a comment.
+        The hosts write the file afterwards, and `results` waits for them.
 
         Args:
             name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
@@ -163,13 +164,16 @@ class SharedFiles:
             before = unpack(name, self.get(name, node=node).value)
         if entry is not None and text == before:
             return FileChange(entry.revision, False)
+        configuration, uses = self._read_postfix()
         if not force:
             check_change(name, before or "", text)
-            self._check_secrets(name, text)
+            self._check_secrets(name, text, uses)
         is_packed = isinstance(content, bytes) and inflate(name, content) == text.encode()
         packed = content if is_packed else pack(name, text)
         self._check_room(key, len(packed))
         _check_text(name, text)
+        if configuration is not None and node is None:  # One host's own version is judged by that host's Postfix.
+            check_usable(configuration, uses, name, text)
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)
         return FileChange(revision, True)
 
@@ -305,13 +309,15 @@ class SharedFiles:
         keys = [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]
         return [entry for key in keys if shared_key(key).startswith(PREFIX) and (entry := self._config.entry(key))]
 
-    def _check_secrets(self, name: str, text: str) -> None:
+    def _read_postfix(self) -> tuple[Configuration | None, list[Use]]:
+        """Return the configuration of this host's Postfix, and the places where it names the shared files."""
+        with suppress(Refusal):  # The writer reports a configuration that cannot be read.
+            if self._folder is not None and (configuration := read_configuration()):
+                return configuration, find_uses(configuration, self._folder)
+        return None, []
+
+    def _check_secrets(self, name: str, text: str, uses: list[Use]) -> None:
         """Refuse passwords and private keys, since nothing takes a text out of the history again."""
-        uses = []
-        if self._folder is not None:
-            with suppress(Refusal):  # The writer reports a configuration that cannot be read.
-                configuration = read_configuration()
-                uses = [] if configuration is None else find_uses(configuration, self._folder)
         if settings := [use.setting for use in uses if use.name == name and use.has_secrets]:
             fault = f"Postfix's {settings[0]} takes secrets from {name}"
         elif "passw" in name or "PRIVATE KEY-----" in text:

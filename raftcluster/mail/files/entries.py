@@ -10,12 +10,11 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
+from raftcluster.mail.postconf import split_entry
 
 _LOGICAL_LINE: Final = re.compile(r"^[^\s#].*?(?=\n[^\s#]|\Z)", re.MULTILINE | re.DOTALL | re.ASCII)
 """A line that begins at the margin, with the indented lines, comments and empty lines that follow it."""
 _CONTENT: Final = re.compile(r"[ \t]*[^\s#]", re.ASCII)
-_KEY: Final = re.compile(r'(?:[^\s"\\]+|\\.?|"(?:[^"\\]|\\.)*"?)*', re.ASCII)
-"""A key ends at the first white space that is neither quoted nor escaped."""
 _ACTION: Final = re.compile(r"OK|REJECT|DUNNO|DEFER\w*|DISCARD|HOLD|FILTER|PREPEND|REDIRECT|PERMIT|[45]\d\d")
 _RULES: Final = {
     "cidr": re.compile(r"!?\[?(?:\d+\.\d+\.[\d.]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*)\]?(?:/\d+)?\s+\S"),
@@ -59,10 +58,7 @@ class TableEntry(NamedTuple):
 
     def split(self) -> tuple[str, str]:
         """Return the key and the value that it has in an indexed table."""
-        text = " ".join([each.text for each in self.lines])
-        key = _KEY.match(text)
-        assert key is not None  # The pattern also matches the empty text.
-        return key[0], text[key.end() :].strip()
+        return split_entry("hash", " ".join([each.text for each in self.lines]))
 
 
 class Doubt(NamedTuple):

@@ -5,13 +5,16 @@ from __future__ import annotations
 import difflib
 import os
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
+from raftcluster.errors import Rejected
 from raftcluster.mail.files.content import PATTERNS, is_name
-from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
+from raftcluster.mail.files.fitness import unusable_lines
+from raftcluster.mail.postconf import Configuration, Finding, MasterService
 
 CHANGED: Final = "changed"
 """This empty table is replaced after each file that Postfix reads without an index.
@@ -19,6 +22,8 @@ CHANGED: Final = "changed"
 A process of Postfix notices a new index, but no other new file. One that has this table open restarts, and reads all
 its tables again.
 """
+PROXIED: Final = "proxy_read_maps"
+"""The proxy serves only the tables that this parameter lists."""
 COMMAND_PARAMETERS: Final = (
     "alias_maps alias_database forward_path mailbox_command_maps virtual_uid_maps virtual_gid_maps".split()
 )
@@ -115,14 +120,14 @@ def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
     real = os.path.realpath(folder)
     uses = []
     for setting, value in configuration.settings():
-        if setting in ("proxy_read_maps", "proxy_write_maps"):
+        if setting in (PROXIED, "proxy_write_maps"):
             continue  # These only permit tables, and by default they repeat nearly all others.
         for proxy, kind, path in _TABLE.findall(value):
             for ending in dict.fromkeys(["", *INDEX_ENDINGS.values()]):
                 target = Path(os.path.realpath(path + ending))
                 if target.is_relative_to(real):
                     name = str(target.relative_to(real)).removesuffix(ending)
-                    uses.append(Use(setting, kind, name, is_proxied=bool(proxy)))
+                    uses.append(Use(setting, configuration.opened_type(kind), name, is_proxied=bool(proxy)))
                     break
     return uses
 
@@ -145,9 +150,11 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
     right_type = {"table": "${default_database_type}", "txt": "texthash"}.get(ending, ending)
     retype = f"Write {right_type}:{path} there, and reload Postfix."
 
-    if _is_missing(path) and _is_missing(f"{path}{INDEX_ENDINGS.get(use.type, '')}"):
+    if is_missing(path) and is_missing(f"{path}{INDEX_ENDINGS.get(use.type, '')}"):
         problem = f"names {path}, which does not exist, so mail that needs it is deferred"
         remedy = "Store it with `raftcluster files put`, or correct the name."
+        if use.name == CHANGED:
+            return finding("error", problem, "The node writes it with the first shared file. Reload Postfix then.")
         if similar := _similar_name(use.name, folder):
             return finding("error", problem, f"{remedy} There is a file {similar}.", similar)
         return finding("error", problem, remedy)
@@ -155,11 +162,20 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
         if ending != "table" or use.type != default_type:
             problem = f"reads {use.name} as {use.type}, but the node keeps no such index, so mail is deferred or misled"
             return finding("error", problem, retype)
-        if _is_missing(f"{path}{INDEX_ENDINGS[use.type]}"):
+        if is_missing(f"{path}{INDEX_ENDINGS[use.type]}"):
             problem = f"reads {use.name} as {use.type}, but that index is missing, so mail that needs it is deferred"
             return finding("error", problem, "A running node makes it within a minute if the file is still shared.")
     if not use.type and use.parameter.endswith(("_maps", "_checks")):
         return finding("error", f"names {use.name} without a type, so Postfix cannot open it", retype)
+    if use.is_proxied and not _is_served_by_proxy(configuration, use):
+        problem = f"reads {use.name} through the proxy, but {PROXIED} lacks it, so the process that needs it ends"
+        return finding("error", problem, f"Add that table to {PROXIED}, and reload Postfix.")
+    if not use.type and is_name(use.name):
+        with suppress(OSError, Rejected):
+            for fault in unusable_lines(configuration, use.parameter, "", path.read_text(errors="replace")):
+                return finding(
+                    "error", f"defers mail at {use.name}, {fault}", "Correct it with `raftcluster files edit`."
+                )
     if use.has_secrets:
         problem = f"takes secrets from {use.name}, which every user of a host can read"
         remedy = "Keep that file in another folder, and change the secrets: the history and backups keep the text."
@@ -171,9 +187,25 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
         return finding("warning", f"reads {use.name} as {use.type}, so its lines may not match as meant", retype)
     if not is_noticed(use, uses, configuration):
         changed = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{folder / CHANGED}"
-        remedy = f"Add {changed} to that list in the same way, and reload Postfix this once."
+        also = f" and to {PROXIED}" if use.is_proxied else ""
+        remedy = f"Add {changed} to that list in the same way{also}, and reload Postfix this once."
         return finding("warning", f"lacks the table `{CHANGED}`, so {use.name} acts only after a reload", remedy)
     return None
+
+
+def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str) -> None:
+    """Raise `Rejected` if one of the settings that name this file cannot use a line of the text."""
+    for use in uses:
+        for fault in unusable_lines(configuration, use.parameter, use.type, text) if use.name == name else ():
+            remedy = f"correct the line; with it, Postfix's {use.setting} would defer mail"
+            raise Rejected(f"{name}, {fault}", subject=name, remedy=remedy)
+
+
+def _is_served_by_proxy(configuration: Configuration, use: Use) -> bool:
+    """The proxy compares the names of tables as they are written, so links are not followed."""
+    listed = _TABLE.findall(configuration.value(PROXIED))
+    named = _TABLE.findall(dict(configuration.settings())[use.setting])
+    return all(each in listed for each in named if each[0] and each[2].endswith(f"/{use.name}"))
 
 
 def is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
@@ -203,12 +235,12 @@ def _opens_any(service: MasterService, settings: set[str], configuration: Config
 
 def _readers(configuration: Configuration, parameter: str) -> tuple[str, ...]:
     """Return the daemons that open the tables of a parameter. There are none for a parameter that is not known here."""
-    if parameter in split_list(configuration.value("smtpd_restriction_classes")):
+    if parameter in configuration.classes():
         return ("smtpd",)
     return next((daemons for pattern, daemons in _READERS.items() if re.fullmatch(pattern, parameter)), ())
 
 
-def _is_missing(path: str | Path) -> bool:
+def is_missing(path: str | Path) -> bool:
     """Tell whether a file surely does not exist. One that this user may not look for can be there for Postfix."""
     try:
         os.stat(path)

@@ -18,7 +18,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
-from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, find_uses
+from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, check_usable, find_uses
 from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
 from raftcluster.storage.directory import sync_directory
@@ -71,7 +71,7 @@ class Writer:
         with self._noting(problems, *wanted):
             configuration = read_configuration()
             if wanted:
-                problems = self._write_all(wanted, self._adapt_to(configuration))
+                problems = self._write_all(wanted, configuration)
         findings = [] if configuration is None else check_tables(configuration, self._folder)
         self.errors = [_describe(each) for each in findings if each.level == "error"]
         warnings = {each.name: _describe(each) for each in reversed(findings)}  # The gravest of each file remains.
@@ -102,8 +102,9 @@ class Writer:
             self._written = {name: (None, {}) for name in self._written}
         return uses
 
-    def _write_all(self, wanted: Mapping[str, Value], uses: Sequence[Use]) -> dict[str, str]:
+    def _write_all(self, wanted: Mapping[str, Value], configuration: Configuration | None) -> dict[str, str]:
         """Write the files, and return the problems by name. Raises what concerns all files."""
+        uses = self._adapt_to(configuration)
         read_once = {use.name for use in uses if use.is_read_once}
         if not self._folder.is_dir():
             self._folder.mkdir()
@@ -115,12 +116,17 @@ class Writer:
         for name in names[: limits.FILES]:
             with self._noting(problems, name):
                 to_key(name)  # `config set` can make any key.
+                is_new = self._written.get(name, (None, {}))[0] != wanted[name]
+                if configuration is not None and is_new and (self._folder / name).exists():  # No file would be worse.
+                    check_usable(configuration, uses, name, unpack(name, wanted[name]))
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
                         self._written.pop(CHANGED, None)
         for_postfix = [name for name in names if not name.endswith(".txt") or name in read_once]
-        if tables := [name for name in for_postfix if name not in problems]:
+        tables = [name for name in for_postfix if name not in problems]
+        # The table must exist before main.cf names it beside the first file.
+        if tables or (configuration is not None and self._written):
             with self._noting(problems, *tables):
                 self._write(CHANGED, "")
         return problems

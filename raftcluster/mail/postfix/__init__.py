@@ -1,6 +1,10 @@
 """Fits a site's Postfix to its node: the lines that it needs, and the settings that defeat a feature.
 
-`api` has both calls, and `extension` makes the node's alarm of the second. `use` says what the node offers. `paths`
-and `filter_rules` work out how mail travels through the site. `greylisting`, `shared_tables`, `quarantine_lines` and
-`quarantine_check` have the rules, and `edits` turns changes into commands. Nothing here writes a file of Postfix.
+Begin with `api`. `extension` makes the node's alarm of its check, and `examination` adds what only a running Postfix
+can show. `use` says what the node offers.
+
+`restrictions`, `relaying`, `policy_services`, `paths`, `filter_rules` and `instances` work out how mail travels through
+the site. The modules that end in `_lines` or `_check` have the rules of one feature, as have `shared_tables` and
+`moving_in`. `syntax` finds typing errors, and `edits` turns changes into commands. Nothing here writes a file of
+Postfix.
 """

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import os
+from typing import Literal
 
 from raftcluster.errors import Refusal
 from raftcluster.mail.files.usage import check_tables
 from raftcluster.mail.postconf import Configuration, Finding, read_configuration
-from raftcluster.mail.postfix import greylisting, quarantine_check, quarantine_lines, shared_tables
+from raftcluster.mail.postfix import (
+    greylisting_check,
+    greylisting_lines,
+    paths,
+    quarantine_check,
+    quarantine_lines,
+    shared_tables,
+    syntax,
+)
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.use import PostfixUse, to_endpoint
 
@@ -23,10 +32,16 @@ def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = No
 
     Returns:
         Lines for sh: commands and comments. There are none if nothing is lacking. Postfix needs a reload after them.
+        A feature that cannot be added safely gets no commands, but a comment that begins with `# For you to do`.
 
     Raises:
-        Refusal: Postfix is missing or too old, its configuration cannot be read, or it has no place for a line.
+        Refusal: Postfix is missing or too old, its configuration cannot be read, or no lacking feature can be added.
     """
+    return edits_for(use, directory).lines
+
+
+def edits_for(use: PostfixUse, directory: str | os.PathLike[str] | None) -> Edits:
+    """Return the lines of `postfix_lines`, together with the reasons for which features have got none."""
     configuration = read_configuration(directory)
     if configuration is None:
         raise Refusal("this host has no Postfix with a main.cf", subject="postconf", remedy="install Postfix first")
@@ -35,17 +50,24 @@ def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = No
         raise Refusal(f"Postfix {version} is too old for these lines", subject="postconf", remedy="use 3.0 or later")
     edits = Edits(configuration, names_directory=directory is not None)
     if use.policy is not None:
-        greylisting.add_lines(edits, configuration, use.policy, use.restriction)
+        with edits.all_or_none("greylisting"):
+            greylisting_lines.add_lines(edits, configuration, use.policy, use.restriction)
     if use.files is not None:
         shared_tables.add_lines(edits, configuration, use.files)
     if use.quarantine is not None:
         node = to_endpoint(use.quarantine)
-        quarantine_lines.add_lines(edits, configuration, node, to_endpoint(use.release), use.marked_by)
-    return edits.lines
+        with edits.all_or_none("the quarantine"):
+            quarantine_lines.add_lines(edits, configuration, node, to_endpoint(use.release), use.marked_by)
+    if edits.refusals and all(each.startswith("#") for each in edits.lines):
+        *others, last = {str(each): each for each in edits.refusals}.values()
+        raise Refusal("; ".join([*map(str, others), last.message]), subject=last.subject, remedy=last.remedy)
+    return edits
 
 
 def check_postfix(use: PostfixUse, directory: str | os.PathLike[str] | None = None) -> list[Finding] | None:
     """Find the settings of this host's Postfix that defeat a feature in use.
+
+    This reads only the configuration. The command `postfix check` also greets the ports of the running Postfix.
 
     Args:
         use: The features, with the node's addresses.
@@ -63,9 +85,20 @@ def check_postfix(use: PostfixUse, directory: str | os.PathLike[str] | None = No
 
 def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
     """Return the findings about a configuration that has been read, each once and errors first."""
-    found: list[Finding] = []
+    found = [
+        Finding(
+            "error" if each.is_certain else "warning",
+            first_feature(use),
+            each.setting,
+            f"Postfix {'cannot' if each.is_certain else 'may not'} take mail, because {each.fault}.",
+            "Correct it, and reload Postfix.",
+        )
+        for server in paths.servers(configuration)
+        for each in syntax.mistakes(configuration, server)
+        if use.policy or use.quarantine
+    ]
     if use.policy is not None:
-        found += greylisting.check(configuration, use.policy)
+        found += greylisting_check.check(configuration, use.policy)
     if use.files is not None:
         tables = check_tables(configuration, use.files)
         found += [Finding(each.level, each.feature, each.setting, each.problem, each.remedy) for each in tables]
@@ -74,4 +107,14 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
         found += quarantine_check.check(configuration, node, to_endpoint(use.release), use.marked_by)
     elif use.has_no_quarantine:
         found += quarantine_check.check_without_quarantine(configuration)
+    return in_order(found)
+
+
+def first_feature(use: PostfixUse) -> Literal["greylisting", "tables", "quarantine"]:
+    """Return the feature under which a finding is listed that concerns all mail."""
+    return "greylisting" if use.policy else "quarantine" if use.quarantine else "tables"
+
+
+def in_order(found: list[Finding]) -> list[Finding]:
+    """Return the findings, each once and errors first."""
     return sorted(dict.fromkeys(found), key=lambda each: each.level != "error")

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from raftcluster.mail.postconf import Configuration, MasterService, split_list
+from raftcluster.errors import Refusal
+from raftcluster.mail.postconf import Configuration, MasterService
 
 
 class Edits:
     """Collects commands, and leaves out each that would change nothing.
 
-    Every command sets a whole value, so running them twice does no more than running them once.
+    Every command sets a whole value, so running them twice does no more than running them once. A *setting* is a
+    parameter of main.cf, or a service's own as `smtp/inet/NAME`.
     """
 
     def __init__(self, configuration: Configuration, *, names_directory: bool) -> None:
@@ -22,56 +25,82 @@ class Edits:
         self._changed: dict[str, str] = {}
         self._heading: str | None = None
         self.lines: list[str] = []
+        self.refusals: list[Refusal] = []
+        """These say why a feature has got no commands."""
+
+    @property
+    def main_cf(self) -> dict[str, str]:
+        """The parameters of main.cf that the commands set."""
+        return {name: text for name, text in self._changed.items() if "/" not in name}
+
+    @property
+    def master_commands(self) -> list[str]:
+        """The commands that change master.cf."""
+        program = shlex.join(self._postconf)
+        return [each for each in self.lines if each.startswith((f"{program} -P", f"{program} -M"))]
+
+    @contextmanager
+    def all_or_none(self, feature: str) -> Iterator[None]:
+        """If the block raises `Refusal`, put a comment with the reason in the place of its commands."""
+        before = list(self.lines), dict(self._changed)
+        try:
+            yield
+        except Refusal as refusal:
+            self.lines, self._changed = before
+            self.refusals.append(refusal)
+            self.note(f"For you to do: {feature} gets no commands, because {refusal}")
 
     def explain(self, heading: str) -> None:
         """Put this comment before the next command, unless another comment takes its place first."""
         self._heading = heading
 
     def note(self, text: str) -> None:
-        """Add a comment about something that no command can do."""
-        self.lines.append(f"# {' '.join(text.split())}")
+        """Add a comment. Its text may come from a shared table, so it must not steer the terminal."""
+        signs = (each if each.isprintable() else ascii(each)[1:-1] for each in " ".join(text.split()))
+        self.lines.append(f"# {''.join(signs)}")
 
-    def items(self, name: str, service: MasterService | None = None) -> list[str]:
-        """Return a list as `service` will see it after the commands so far, with its `$name`s left in."""
-        setting = name
-        if service is not None and (name in service.overrides or f"{service.key}/{name}" in self._changed):
-            setting = f"{service.key}/{name}"
-            if self._written(setting) == f"${_stand_in(service, name)}":
-                setting = _stand_in(service, name)
-        return split_list(self._written(setting))
+    def written(self, setting: str) -> str:
+        """Return a setting as it will be after the commands so far, with its `$name`s left in."""
+        return self._changed.get(setting, self._configuration.as_written(setting))
 
-    def set(self, name: str, value: str) -> None:
-        """Set a parameter of main.cf."""
-        if self._written(name) != value:
-            self._changed[name] = value
-            self._add("-e", f"{name} = {value}")
-
-    def set_list(self, name: str, items: Sequence[str], service: MasterService | None = None) -> None:
-        """Set a list where `service` gets it from: in its entry if it overrides it, and else in main.cf."""
-        if service is not None and name in service.overrides:
-            self.override_list(service, name, items)
+    def set(self, setting: str, text: str) -> None:
+        """Give a setting this text. `postconf -P` takes no spaces, so a text with any goes through main.cf."""
+        is_in_new_entry = setting.rpartition("/")[0] in self._changed  # `postconf -M` has dropped the former overrides.
+        is_set = setting in self._changed or (self._configuration.has(setting) and not is_in_new_entry)
+        if is_set and self.written(setting) == text:
+            return
+        if "/" not in setting:
+            self._add("-e", f"{setting} = {text}")
+        elif re.search(r"\s", text):
+            stand_in = _stand_in(setting)
+            self.set(stand_in, text.replace(f"${stand_in}", self.written(stand_in)))
+            self.set(setting, f"${stand_in}")
+            return
         else:
-            self.set(name, join_list(items))
+            self._add("-P", f"{setting}={text}")
+        self._changed[setting] = text
 
-    def override(self, service: MasterService, name: str, value: str) -> None:
-        """Set a parameter for one service, to a value without spaces."""
-        setting = f"{service.key}/{name}"
-        if (name not in service.overrides and setting not in self._changed) or self._written(setting) != value:
-            self._changed[setting] = value
-            self._add("-P", f"{setting}={value}")
+    def override(self, service: MasterService, name: str, text: str) -> None:
+        """Set a parameter for one service."""
+        self.set(f"{service.key}/{name}", text)
 
     def inherit(self, service: MasterService, name: str) -> None:
         """Have a service take a parameter from main.cf again."""
         if name in service.overrides:
             self._add("-PX", f"{service.key}/{name}")
 
-    def override_list(self, service: MasterService, name: str, items: Sequence[str]) -> None:
-        """Set a list for one service. `postconf -P` takes no spaces, so a list with any goes through main.cf."""
-        value = ",".join(items)
-        if re.search(r"\s", value):
-            self.set(_stand_in(service, name), join_list(items))
-            value = f"${_stand_in(service, name)}"
-        self.override(service, name, value)
+    def insert(self, setting: str, offset: int, items: str) -> None:
+        """Put items into a list, at the beginning of an item or at the end. The rest of its text stays as it is."""
+        text = self.written(setting)
+        comma = "," if "/" in setting else ", "
+        if offset < len(text):
+            self.set(setting, text[:offset] + items + comma + text[offset:])
+        else:
+            self.set(setting, comma.join(filter(None, [text.rstrip(", "), items])))
+
+    def append(self, setting: str, items: str) -> None:
+        """Put items at the end of a list."""
+        self.insert(setting, len(self.written(setting)), items)
 
     def service(self, entry: str) -> MasterService:
         """Return the service of this line of master.cf, which is set unless the site has it with the same daemon."""
@@ -88,9 +117,6 @@ class Edits:
         """Write a file of one line, which Postfix's daemons can read."""
         self._append(f"printf '%s\\n' {shlex.quote(line)} > {shlex.quote(path)} && chmod 644 {shlex.quote(path)}")
 
-    def _written(self, setting: str) -> str:
-        return self._changed.get(setting, self._configuration.as_written(setting))
-
     def _add(self, option: str, assignment: str) -> None:
         self._append(shlex.join([*self._postconf, option, assignment]))
 
@@ -101,16 +127,7 @@ class Edits:
         self.lines.append(command)
 
 
-def join_list(items: Sequence[str]) -> str:
-    """Join items with commas, but a restriction and its argument with a space."""
-    text = ""
-    for item in items:
-        text += item + (
-            " " if re.fullmatch(r"check_\w+|\w+_(rbl|rhsbl|dnswl|rhswl)_\w+|warn_if_reject", item) else ", "
-        )
-    return text.rstrip(", ")
-
-
-def _stand_in(service: MasterService, name: str) -> str:
-    """Return the name of the parameter in main.cf that holds a service's value."""
-    return re.sub(r"\W+", "_", f"raftcluster_{service.name}_{name}")
+def _stand_in(setting: str) -> str:
+    """Return the name of the parameter in main.cf that holds the text of a service's own setting."""
+    service, _, name = setting.rsplit("/", 2)
+    return re.sub(r"\W+", "_", f"raftcluster_{service}_{name}")

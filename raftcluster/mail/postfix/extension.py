@@ -15,8 +15,9 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension
 from raftcluster.internal.background import Background
+from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy.extension import PolicyExtension
-from raftcluster.mail.postconf import read_configuration
+from raftcluster.mail.postconf import Configuration, change_times, read_configuration
 from raftcluster.mail.postfix.use import PostfixUse
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
@@ -40,10 +41,11 @@ class PostfixExtension(Extension):
 
     name = "postfix"
 
-    def __init__(self, policy: PolicyExtension, quarantine: QuarantineExtension) -> None:
+    def __init__(self, greylist: GreylistExtension, policy: PolicyExtension, quarantine: QuarantineExtension) -> None:
+        self._greylist = greylist
         self._policy = policy
         self._quarantine = quarantine
-        self._watcher = Watcher(self._use)
+        self._watcher = Watcher(self._use, self._follow)
 
     def start(self) -> None:
         self._watcher.start()
@@ -55,6 +57,9 @@ class PostfixExtension(Extension):
         texts = {"postfix": self._watcher.trouble, "postfix-unchecked": self._watcher.failure}
         return {code: text for code, text in texts.items() if text}
 
+    def _follow(self, configuration: Configuration) -> None:
+        self._greylist.greylist.lists.use_delimiters(configuration.value("recipient_delimiter"))
+
     def _use(self) -> PostfixUse | None:
         """Return what the node offers now. A `Service` starts its policy server only after the extensions."""
         if self._policy.server is None and self._quarantine.held_mail is None:
@@ -65,12 +70,13 @@ class PostfixExtension(Extension):
 class Watcher(Background):
     """Checks Postfix on a thread of its own, whenever the configuration has changed."""
 
-    def __init__(self, use: Callable[[], PostfixUse | None]) -> None:
+    def __init__(self, use: Callable[[], PostfixUse | None], on_read: Callable[[Configuration], None]) -> None:
         super().__init__("postfix", first_pause=LOOK_SECONDS)
         self._checked: object = None
         """The node's use of Postfix and the stamps of the files, as they were at the last check."""
         self._next_check = 0.0
         self._use = use
+        self._on_read = on_read
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
         """What the last check that could run has found; it is empty if all was well. Any thread may read it."""
@@ -81,7 +87,7 @@ class Watcher(Background):
 
     def _step(self) -> float:
         use = self._use()
-        state = (use, self._stamps())
+        state = (use, change_times(self._directory))
         is_due = state != self._checked or time.monotonic() >= self._next_check or 0 < self._failures < FAILURES
         if use is not None and is_due:
             try:
@@ -111,15 +117,9 @@ class Watcher(Background):
         if configuration is None:
             return ""
         self._directory = configuration.directory
+        self._on_read(configuration)
         errors = [each for each in findings_in(configuration, use) if each.level == "error"]
         if not errors:
             return ""
         more = f" (and {len(errors) - 1} more)" if errors[1:] else ""
         return f"{errors[0].setting}{more}: {errors[0].problem} `raftcluster postfix check` names the remedy."
-
-    def _stamps(self) -> list[int] | None:
-        """Return when main.cf and master.cf last got another content, owner or mode, or None if one is missing."""
-        try:
-            return [os.stat(self._directory / name).st_ctime_ns for name in ("main.cf", "master.cf")]
-        except OSError:
-            return None

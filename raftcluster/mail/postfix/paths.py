@@ -3,22 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
-from raftcluster.mail.postconf import Configuration, MasterService, split_list
-from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
-
-MAPPINGS: Final = (
-    "virtual_alias_maps",
-    "canonical_maps",
-    "recipient_canonical_maps",
-    "sender_canonical_maps",
-    "masquerade_domains",
-    "always_bcc",
-    "sender_bcc_maps",
-    "recipient_bcc_maps",
-)
-"""The parameters that `no_address_mappings` turns off."""
+from raftcluster.errors import Refusal
+from raftcluster.mail.postconf import MAPPINGS, Configuration, MasterService, split_list
+from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 _SUBMISSION_PORTS: Final = (465, 587)
 _SPAM_MILTER: Final = re.compile(r"spam|amavis|:11332\b", re.IGNORECASE)
@@ -26,20 +16,48 @@ _OTHER_MILTER: Final = re.compile(r"dkim|dmarc|openarc|srs|:(8891|8892|8893|1230
 """These milters sign, verify or rewrite, and mark no spam. The numbers are the ports that their guides use."""
 
 
+def servers(configuration: Configuration) -> list[MasterService]:
+    """Return all SMTP servers."""
+    return [
+        each for each in configuration.services.values() if each.command == "smtpd" and _is_enabled(configuration, each)
+    ]
+
+
+def smtp_ports(configuration: Configuration) -> list[MasterService]:
+    """Return the services that take SMTP connections from the network."""
+    ports = [
+        each for each in configuration.services.values() if each.type == "inet" and _is_enabled(configuration, each)
+    ]
+    return [each for each in ports if each.command in ("smtpd", "postscreen")]
+
+
+def names(services: Iterable[MasterService]) -> str:
+    """Return the services' names for a message."""
+    return " and ".join(dict.fromkeys(each.key for each in services))
+
+
+def required_entrances(configuration: Configuration) -> list[MasterService]:
+    """Return `entrances`, or raise `Refusal` if there are none."""
+    if found := entrances(configuration):
+        return found
+    remedy = "enable the service `smtp inet` in master.cf"
+    raise Refusal("Postfix has no SMTP server for mail from other sites", subject="master.cf", remedy=remedy)
+
+
 def entrances(configuration: Configuration) -> list[MasterService]:
     """Return the SMTP servers that take mail from other sites.
 
     These are the ones at port 25 or behind postscreen. A site with neither, as in a container, has them at other ports.
     """
-    servers = [each for each in configuration.services.values() if each.command == "smtpd"]
-    public = [each for each in servers if each.type == "inet" and not to_endpoint(each.name).is_loopback]
+    smtpds = servers(configuration)
+    public = [each for each in smtpds if each.type == "inet" and not to_endpoint(each.name).is_loopback]
     has_postscreen = any(each.command == "postscreen" for each in configuration.services.values())
-    usual = [each for each in servers if each.type == "pass" and has_postscreen]
+    usual = [each for each in smtpds if each.type == "pass" and has_postscreen]
     usual += [each for each in public if to_endpoint(each.name).port == 25]
     return (
         usual
-        or [each for each in public if not _is_for_submission(each) and not _takes_mail_back(each)]
-        or [each for each in servers if to_endpoint(each.name).port == 25]
+        or [each for each in public if not is_for_submission(each) and not _takes_mail_back(each)]
+        or [each for each in smtpds if to_endpoint(each.name).port == 25]
     )
 
 
@@ -54,16 +72,13 @@ def content_filter(configuration: Configuration, service: MasterService) -> str:
     return configuration.value("smtpd_proxy_filter", service) or configuration.value("content_filter", service)
 
 
-def returns(configuration: Configuration, entrance: MasterService, release: Endpoint) -> list[MasterService]:
-    """Return the services at which the content filter of `entrance` may hand mail back."""
-    target = content_filter(configuration, entrance)
-    if not target:
-        return []
+def returns(configuration: Configuration, target: str, release: Endpoint) -> list[MasterService]:
+    """Return the services at which the content filter `target` may hand mail back."""
     others = (*entrances(configuration), listener(configuration, release))
     ports = [
         each
         for each in configuration.services.values()
-        if each.command == "smtpd" and each not in others and not _is_for_submission(each)
+        if each.command == "smtpd" and each not in others and not is_for_submission(each)
         if _takes_mail_back(each) or to_endpoint(each.name).is_loopback
         if not content_filter(configuration, each)
     ]
@@ -107,22 +122,14 @@ def marking_milters(configuration: Configuration, service: MasterService) -> lis
     """Return the milters of `service`, except those that are known not to mark spam."""
     if has_option(configuration, service, "no_milters"):
         return []
-    milters = split_list(configuration.value("smtpd_milters", service))
+    parameter = "smtpd_milters" if service.command == "smtpd" else "non_smtpd_milters"
+    milters = split_list(configuration.value(parameter, service))
     return [each for each in milters if not _OTHER_MILTER.search(each)]
 
 
 def has_spam_milter(configuration: Configuration, service: MasterService) -> bool:
     """Return True if a milter of `service` is known as a spam filter, by its name or port."""
     return any(_SPAM_MILTER.search(each) for each in marking_milters(configuration, service))
-
-
-def marker(configuration: Configuration, entrance: MasterService) -> Marker:
-    """Return who most likely marks the mail that comes in at `entrance`."""
-    if has_spam_milter(configuration, entrance):
-        return "milter"
-    if content_filter(configuration, entrance):
-        return "content-filter"
-    return "milter" if marking_milters(configuration, entrance) else "client"
 
 
 def has_flags_for_one(transport: MasterService) -> bool:
@@ -137,9 +144,15 @@ def defers_mail_to_several(configuration: Configuration) -> bool:
     return has_flags and configuration.value("lmtp_destination_recipient_limit") == "1000"
 
 
-def _is_for_submission(service: MasterService) -> bool:
+def is_for_submission(service: MasterService) -> bool:
+    """Return True for a port at which the site's users hand in their mail."""
     is_originating = service.overrides.get("milter_macro_daemon_name") == "ORIGINATING"
     return is_originating or to_endpoint(service.name).port in _SUBMISSION_PORTS
+
+
+def _is_enabled(configuration: Configuration, service: MasterService) -> bool:
+    disabled = split_list(configuration.value("master_service_disable"))
+    return not {service.type, service.key, f"{service.name}.{service.type}"}.intersection(disabled)
 
 
 def _takes_mail_back(service: MasterService) -> bool:

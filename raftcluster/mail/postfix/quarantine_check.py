@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final, Literal
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
-from raftcluster.mail.postfix.filter_rules import Hold, Rule
+from raftcluster.mail.postfix.filter_rules import Hold, Route, Rule
+from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.restrictions import LISTS, restrictions
+from raftcluster.mail.postfix.syntax import entry_mistakes
 from raftcluster.mail.postfix.use import RUN_LINES, Endpoint, Marker, to_endpoint
 
 USUAL_NODE: Final = Endpoint("127.0.0.1", 9779)
@@ -24,7 +27,9 @@ def check(
 ) -> Iterator[Finding]:
     """Yield what defeats the quarantine of a node that takes mail at `node` and hands it back at `release`."""
     rules = filter_rules.all_rules(configuration, node)
-    present = filter_rules.holds(configuration, node, release)
+    if other := other_listener(configuration, release):
+        yield _shared_port(configuration, release, other, has_rules=bool(rules))
+        return
     for rule in rules:
         yield from _check_rule(configuration, rule, node)
     if paths.defers_mail_to_several(configuration):
@@ -32,16 +37,16 @@ def check(
         yield _finding("error", "lmtp_destination_recipient_limit", problem)
     holds: list[Hold] = []
     for entrance in paths.entrances(configuration):
-        own = filter_rules.effective_holds(configuration, entrance, present, marked_by)
-        holds += own
-        if not own:
-            # A rule that is too early for the site's filter still holds the mail that arrives with a mark.
-            holds += [each for each in present if each.passed[0] == entrance]
-            yield _why_nothing_is_held(configuration, entrance, rules, release, marked_by)
+        route = filter_rules.route(configuration, entrance, node, release, marked_by)
+        holds += route.holds  # A rule that is too early for the site's filter holds the mail that arrives with a mark.
+        if not route.effective_holds:
+            yield _why_nothing_is_held(configuration, route, rules)
+    yield from _check_submission(configuration, node)
     port = paths.listener(configuration, release) if release.is_loopback else None
     if port is not None and port.command == "smtpd":
         yield from _check_refusals(configuration, port)
         yield from _check_filters(configuration, port, node, holds)
+        yield from _check_missed_filters(configuration, port, holds, node, release)
         yield from _check_mappings(configuration, port, holds, release)
     elif release.is_loopback and rules:
         problem = f"No SMTP server of Postfix listens at {release}, so held mail cannot be released."
@@ -55,6 +60,23 @@ def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
             problem = f"Marked mail goes to {USUAL_NODE}, where the node runs no quarantine, so it waits and bounces."
             remedy = f"Start the node with --quarantine {USUAL_NODE}, or take the FILTER rule out."
             yield _finding("error", rule.setting, problem, remedy)
+
+
+def _shared_port(configuration: Configuration, release: Endpoint, other: Path, *, has_rules: bool) -> Finding:
+    problem = f"The instance in {other} listens at {release}, and a node releases mail through one instance."
+    if has_rules or paths.listener(configuration, release):
+        remedy = "Keep that port and the FILTER rule at only one of them."
+        return _finding("error", f"{release}/inet", f"{problem} Released mail may take the wrong one's routes.", remedy)
+    return _finding("warning", f"{release}/inet", f"{problem} This one holds no mail.", "Give --quarantine none here.")
+
+
+def _check_submission(configuration: Configuration, node: Endpoint) -> Iterator[Finding]:
+    """Yield the printed rule where it acts on a submission port. A rule of the site's own may be meant for that."""
+    for server in filter(paths.is_for_submission, paths.servers(configuration)):
+        for rule in filter_rules.acting_rules(configuration, server, node):
+            if rule.pattern == filter_rules.MARK:
+                problem = f"The FILTER rule also acts at {server.key}, so marked mail of your users is held unnoticed."
+                yield _finding("warning", rule.setting, problem, f"Take the rule out. {RUN_LINES}")
 
 
 def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Iterator[Finding]:
@@ -79,6 +101,9 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
     def finding(level: Literal["error", "warning"], name: str, problem: str) -> Finding:
         return _finding(level, configuration.setting(name, transport), problem)
 
+    for mistake in entry_mistakes(transport):
+        problem = f"Marked mail waits and then bounces, because {mistake.fault}."
+        yield _finding("error", mistake.setting, problem, "Correct it, and reload Postfix.")
     if _demands_tls(configuration, "lmtp", transport):
         problem = "Postfix demands TLS of the node, which speaks none, so marked mail waits and then bounces."
         yield finding("error", "lmtp_tls_security_level", problem)
@@ -97,20 +122,14 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
         yield _finding("warning", limit, problem)
 
 
-def _why_nothing_is_held(
-    configuration: Configuration,
-    entrance: MasterService,
-    rules: Sequence[Rule],
-    release: Endpoint,
-    marked_by: Marker | None,
-) -> Finding:
-    marker = marked_by or paths.marker(configuration, entrance)
-    outcome = f"so marked mail from {entrance.key} is delivered"
+def _why_nothing_is_held(configuration: Configuration, route: Route, rules: Sequence[Rule]) -> Finding:
+    marker = route.marker
+    outcome = f"so marked mail from {route.entrance.key} is delivered"
     if not rules:
         problem = f"No FILTER rule in a readable table leads to the node, {outcome}."
         return _finding("warning", "milter_header_checks" if marker == "milter" else "header_checks", problem)
     setting = rules[0].setting
-    for service in paths.returns(configuration, entrance, release) if marker == "content-filter" else ():
+    for service in route.returns if marker == "content-filter" else ():
         if paths.has_option(configuration, service, "no_header_body_checks"):
             problem = f"The content filter hands mail back at a service with no_header_body_checks, {outcome}."
             return _finding("warning", configuration.setting("receive_override_options", service), problem)
@@ -129,13 +148,12 @@ def _check_refusals(configuration: Configuration, port: MasterService) -> Iterat
     if configuration.value("smtpd_upstream_proxy_protocol", port):
         yield finding("error", "smtpd_upstream_proxy_protocol", "waits for a proxy, so no mail can be released")
     for name in LISTS:
-        items = restrictions(configuration, port, name)
+        items = [each.name for each in restrictions(configuration, port, name)]
         if next((each for each in items if each != "permit_sasl_authenticated"), "") in ("reject", "defer"):
             yield finding("error", name, "does not admit the node, so no mail can be released")
     cleanup = paths.cleanup(configuration, port)
     if cleanup is None:
-        yield finding("error", "cleanup_service_name", "names a service that master.cf lacks, so it takes no mail")
-        return
+        return  # That is a finding of `syntax`.
     limits = [_number(configuration, "message_size_limit", each) for each in (port, cleanup)]
     accepted = [_number(configuration, "message_size_limit", each) for each in paths.entrances(configuration)]
     if any(limit and (size == 0 or limit <= size) for limit in limits for size in accepted):
@@ -164,16 +182,40 @@ def _check_filters(
             yield _finding("error", rule.setting, "The FILTER rule also acts on released mail, so it is held again.")
 
 
+def _check_missed_filters(
+    configuration: Configuration, port: MasterService, holds: Sequence[Hold], node: Endpoint, release: Endpoint
+) -> Iterator[Finding]:
+    """Yield the content filters that held mail never passes, or after which it is held again."""
+    own = paths.content_filter(configuration, port)
+    for hold in holds:
+        if skipped := [each for each in hold.missed if each != own]:
+            problem = f"Mail is held before the filter {skipped[0]} and released without it, so it is never scanned."
+            is_uniform = all(each.missed == hold.missed for each in holds)
+            remedy = RUN_LINES if is_uniform else f"Take the FILTER rule out there. {RUN_LINES}"
+            yield _finding("warning", hold.rule.setting, problem, remedy)
+    for service in paths.returns(configuration, own, release) if own else ():
+        for rule in filter_rules.acting_rules(configuration, service, node):
+            if not (rule.parameter == "header_checks" and rule.is_about_the_mark):
+                problem = f"The FILTER rule also acts at {service.key}, so released mail is held again."
+                yield _finding("error", rule.setting, problem)
+
+
 def _check_mappings(
     configuration: Configuration, port: MasterService, holds: Sequence[Hold], release: Endpoint
 ) -> Iterator[Finding]:
     """Yield the mappings that a released mail misses, or gets twice."""
     setting = configuration.setting("receive_override_options", port)
-    services = (port, *paths.returns(configuration, port, release))
-    on_release = set[str]().union(*(paths.mappings(configuration, each) for each in services))
+
+    def mappings_after(filters: Sequence[str]) -> set[str]:
+        services = [each for target in filters if target for each in paths.returns(configuration, target, release)]
+        return filter_rules.applied_mappings(configuration, services)
+
+    at_port = paths.mappings(configuration, port)
+    after_port = mappings_after([paths.content_filter(configuration, port)])
+    on_release = at_port | after_port
     for hold in holds:
-        applied = filter_rules.applied_mappings(configuration, hold)
-        missed = filter_rules.missed_mappings(configuration, hold) - on_release
+        applied = filter_rules.applied_mappings(configuration, hold.passed)
+        missed = mappings_after(hold.missed) - applied - on_release
         if "virtual_alias_maps" in missed:
             problem = "Mail is held before aliases are expanded and released without, so mail to an alias bounces."
             yield _finding("error", setting, problem)
@@ -183,7 +225,7 @@ def _check_mappings(
         if "always_bcc" in applied - on_release:
             problem = "The archive is one more held recipient, so it lacks the mail that is released to a user."
             yield _finding("warning", "always_bcc", problem)
-        twice = (applied & on_release) - {"always_bcc"}
+        twice = ((applied | after_port) & at_port) - {"always_bcc"}
         aliases = split_list(configuration.value("virtual_alias_maps", paths.cleanup(configuration, port)))
         if aliases == paths.aliases_of_archive(configuration):
             twice.discard("virtual_alias_maps")

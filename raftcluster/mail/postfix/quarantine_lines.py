@@ -1,4 +1,8 @@
-"""The lines that lead marked mail to the node, and released mail on as if it had never been held."""
+"""The lines that lead marked mail to the node, and released mail on as if it had never been held.
+
+The rule goes to the last service that takes incoming mail, so that held mail has passed all filters and mappings. If a
+site's own rule acts before its content filter, released mail passes that filter instead.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +11,19 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftcluster.errors import Refusal
-from raftcluster.mail.postconf import Configuration, MasterService, split_list
+from raftcluster.mail.postconf import MAPPINGS, Configuration, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
 from raftcluster.mail.postfix.edits import Edits
-from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, Hold, Rule
+from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, Hold, Route, Rule
+from raftcluster.mail.postfix.instances import other_listener
+from raftcluster.mail.postfix.syntax import mistakes
 from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
 
-MARK: Final = "/^X-Spam(-Flag)?:[[:space:]]*Yes/"
-"""rspamd writes `X-Spam: Yes`; amavis and SpamAssassin write `X-Spam-Flag: YES`. Postfix ignores the case."""
 RECIPIENTS: Final = 1000
 """This many recipients of a mail are held as one message. It is also the number that smtpd accepts by default."""
 INLINE_RULES_SINCE: Final = (3, 7)
+RULE: Final = "raftcluster_hold_marked"
+"""This parameter of main.cf has the table with the rule."""
 
 _TRANSPORT: Final = {"lmtp_line_length_limit": "0", "lmtp_tls_security_level": "none"}
 _TRANSPORT_IF_SET: Final = {
@@ -33,7 +39,6 @@ _TRANSPORT_IF_SET: Final = {
 """These settings are meant for a mailbox server. They are overridden only at a site that has them."""
 _PORT: Final = {
     "smtpd_milters": "",
-    "content_filter": "",
     "smtpd_relay_restrictions": "permit_mynetworks,reject",
     "smtpd_client_restrictions": "",
     "smtpd_helo_restrictions": "",
@@ -62,20 +67,25 @@ def add_lines(
 
     Raises `Refusal` if the site has no place for the rule, or uses that port for something else.
     """
-    entrances = paths.entrances(configuration)
-    if not entrances:
-        remedy = "enable the service `smtp inet` in master.cf"
-        raise Refusal("Postfix has no SMTP server for mail from other sites", subject="master.cf", remedy=remedy)
+    entrances = paths.required_entrances(configuration)
+    for mistake in (each for entrance in entrances for each in mistakes(configuration, entrance) if each.is_certain):
+        raise Refusal(f"in {mistake.setting}, {mistake.fault}", subject=mistake.setting, remedy="correct that first")
+    if other := other_listener(configuration, release):
+        raise Refusal(
+            f"the instance in {other} listens at {release}, and a node releases mail through one instance",
+            subject="multi_instance_directories",
+            remedy="hold mail at only one of them, and give --quarantine none for the other",
+        )
     transport = filter_rules.transport_name(configuration)
     target = f"{transport}:inet:{node}"
     _add_transport(edits, configuration, transport)
     _correct_rules(edits, configuration, node, target)
-    present = filter_rules.holds(configuration, node, release)
     holds: list[Hold] = []
     for entrance in entrances:
-        own = filter_rules.effective_holds(configuration, entrance, present, marked_by)
-        marker = marked_by or paths.marker(configuration, entrance)
-        holds += own or _add_rule(edits, configuration, entrance, marker, release, target)
+        route = filter_rules.route(configuration, entrance, node, release, marked_by)
+        holds += route.effective_holds or _add_rule(edits, configuration, route, target)
+        if any(each.missed for each in route.effective_holds):
+            _keep_from_holding_again(edits, configuration, route, node)
     if release.is_loopback:
         _add_release_port(edits, configuration, release, holds)
     else:
@@ -96,48 +106,56 @@ def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, t
     edits.explain("Quarantine: the present rules use that transport.")
     corrected: set[str] = set()
     for rule in filter_rules.all_rules(configuration, node):
-        former = f"{rule.transport}:{rule.next_hop}"
+        former = rule.target
         is_right = target.startswith(f"{rule.transport}:") and node.accepts(to_endpoint(rule.next_hop))
         if is_right or rule.table + former in corrected:
             continue
-        service = configuration.services.get(rule.setting.rpartition("/")[0])
-        items = edits.items(rule.parameter, service)
-        if any(former in each for each in items):
-            edits.set_list(rule.parameter, [each.replace(former, target) for each in items], service)
+        action = re.compile(rf"(?i:FILTER)\s+{re.escape(former)}(?![\w.:])")
+        if settings := [name for name, _ in configuration.settings() if action.search(edits.written(name))]:
+            for setting in settings:
+                edits.set(setting, action.sub(f"FILTER {target}", edits.written(setting)))
         else:
             edits.note(f"For you to do: in {rule.table}, replace `FILTER {former}` with `FILTER {target}`.")
         corrected.add(rule.table + former)
 
 
-def _add_rule(
-    edits: Edits, configuration: Configuration, entrance: MasterService, marker: Marker, release: Endpoint, target: str
-) -> list[Hold]:
-    """Add the rule at the first place that sees the mark, and return the ways in which it will hold mail."""
-    returns = tuple(paths.returns(configuration, entrance, release))
-    if marker == "content-filter" and not returns:
+def _add_rule(edits: Edits, configuration: Configuration, route: Route, target: str) -> list[Hold]:
+    """Add the rule at the end of a route, and return the ways in which it will hold mail."""
+    entrance = route.entrance
+    is_proxied = bool(configuration.value("smtpd_proxy_filter", entrance))
+    if not route.returns and (route.marker == "content-filter" or is_proxied):
         raise Refusal(
             f"master.cf has no service at which a content filter of {entrance.key} hands mail back",
             subject="content_filter",
             remedy="set the filter up first, or say who marks mail with --marked-by",
         )
-    edits.explain(f"Quarantine: hold the mail that the {marker.replace('-', ' ')} has marked (see --marked-by).")
+    if route.filters and not route.is_all_filtered and route.marker != "content-filter":
+        raise Refusal(
+            f"a table sends only some mail from {entrance.key} to {route.filters[0]}, which held mail would miss",
+            subject="content_filter",
+            remedy=f"set content_filter for all mail, or add `{MARK} FILTER {target}` by hand",
+        )
+    places = route.returns or (entrance,)
+    edits.note(f"Quarantine: hold the mail that the {route.marker.replace('-', ' ')} has marked (see --marked-by).")
+    edits.explain(f"Your own users' mail is held, too, if it is marked and passes {paths.names(places)}.")
     table = _rule_table(edits, configuration, target)
-    parameter = "milter_header_checks" if marker == "milter" else "header_checks"
-    rule = Rule(parameter, parameter, table, MARK, *target.split(":", 1))
-    if marker == "content-filter":
-        for service in returns:
-            _add_cleanup_with_rule(edits, configuration, service, table)
-        return [Hold(rule, (entrance, service), ()) for service in returns]
-    if marker == "client" and paths.has_option(configuration, entrance, "no_header_body_checks"):
-        _add_cleanup_with_rule(edits, configuration, entrance, table)
-    else:
-        cleanup = paths.cleanup(configuration, entrance)
-        former = [each for each in edits.items(parameter, cleanup) if each != table]
-        if marker == "client" and edits.items("nested_header_checks", cleanup) == ["$header_checks"]:
-            # By default the rule would also hold a mail that only has a marked one attached.
-            edits.set_list("nested_header_checks", former, cleanup)
-        edits.set_list(parameter, [table, *former], cleanup)
-    return [Hold(rule, (entrance,), returns)]
+    edits.set(RULE, table)
+    holds = []
+    for service in places:
+        parameters = ["header_checks"]
+        if route.marker == "milter" and service == entrance:
+            parameters = ["milter_header_checks"]
+        elif route.marker == "milter" and paths.marking_milters(configuration, service):
+            parameters.append("milter_header_checks")
+        cleanup = _own_cleanup(edits, configuration, service)
+        for parameter in parameters:
+            _apply_rule(edits, configuration, service, cleanup, parameter)
+        transport, _, next_hop = target.partition(":")
+        rule = Rule(parameters[0], parameters[0], table, MARK, transport, next_hop, matches_all=False)
+        holds.append(
+            Hold(rule, (entrance,), route.filters) if service == entrance else Hold(rule, (entrance, service), ())
+        )
+    return holds
 
 
 def _rule_table(edits: Edits, configuration: Configuration, target: str) -> str:
@@ -149,26 +167,72 @@ def _rule_table(edits: Edits, configuration: Configuration, target: str) -> str:
     return f"regexp:{path}"
 
 
-def _add_cleanup_with_rule(edits: Edits, configuration: Configuration, service: MasterService, table: str) -> None:
-    """Give `service` a cleanup service that does what its present one does, and applies the rule, too."""
+def _own_cleanup(edits: Edits, configuration: Configuration, service: MasterService) -> MasterService:
+    """Give `service` a cleanup service that does what its present one does, and that no other service uses."""
     former = paths.cleanup(configuration, service)
-    label = re.sub(r"\W+", "-", service.name.rpartition(":")[2])
-    cleanup = edits.service(f"marked-{label}-cleanup unix n - n - 0 cleanup")
-    is_checking = not paths.has_option(configuration, service, "no_header_body_checks")
-    header_checks = edits.items("header_checks", former) if is_checking else []
+    label = re.sub(r"\W+", "-", service.name.removeprefix("127.0.0.1:")).strip("-")
+    chroot = "y" if former is not None and former.is_chrooted else "n"  # The paths of sockets depend on it.
+    cleanup = edits.service(f"marked-{label}-cleanup unix n - {chroot} - 0 cleanup")
     for name in former.overrides if former is not None else ():
-        if name not in CONTENT_CHECKS:
-            edits.override_list(cleanup, name, edits.items(name, former))
-    for name in CONTENT_CHECKS:
-        items = edits.items(name, former) if is_checking else []
-        items = header_checks if items == ["$header_checks"] else items
-        items = [each for each in items if each != table]
-        edits.override_list(cleanup, name, [table, *items] if name == "header_checks" else items)
+        edits.override(cleanup, name, edits.written(configuration.setting(name, former)))
     edits.override(service, "cleanup_service_name", cleanup.name)
-    if not is_checking:
+    return cleanup
+
+
+def _apply_rule(
+    edits: Edits, configuration: Configuration, service: MasterService, cleanup: MasterService, parameter: str
+) -> None:
+    """Have the own cleanup service of `service` apply the rule in this parameter, and all else as before."""
+    if parameter == "header_checks" and paths.has_option(configuration, service, "no_header_body_checks"):
+        for name in CONTENT_CHECKS:
+            edits.override(cleanup, name, f"${RULE}" if name == parameter else "")
         options = split_list(configuration.value("receive_override_options", service))
         kept = [each for each in options if each.lower() != "no_header_body_checks"]
-        edits.override_list(service, "receive_override_options", kept)
+        edits.override(service, "receive_override_options", ",".join(kept))
+        return
+
+    former = paths.cleanup(configuration, service)
+
+    def setting(name: str) -> str:
+        return f"{cleanup.key}/{name}" if former is not None and name in former.overrides else name
+
+    # The list gets a variable that only this service fills. A copy of the list would miss its later changes.
+    variable = f"raftcluster_{parameter}"
+    tables = [each for each in split_list(edits.written(setting(parameter))) if each != f"${variable}"]
+    if parameter == "header_checks" and edits.written(setting("nested_header_checks")) == "$header_checks":
+        # By default the rule would also hold a mail that only has a marked one attached.
+        edits.override(cleanup, "nested_header_checks", ",".join(tables))
+    edits.set(variable, "")
+    if f"${variable}" not in edits.written(setting(parameter)):
+        edits.insert(setting(parameter), 0, f"${variable}")
+    edits.override(cleanup, variable, f"${RULE}")
+
+
+def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: Route, node: Endpoint) -> None:
+    """Take the entrance's rule for a milter's mark away from the services at which released mail will come back."""
+    edits.explain("Quarantine: released mail passes the content filter, and must not be held again after it.")
+    for service in route.returns:
+        rules = filter_rules.acting_rules(configuration, service, node)
+        if tables := {each.table for each in rules if each.parameter == "milter_header_checks"}:
+            present = split_list(configuration.value("milter_header_checks", paths.cleanup(configuration, service)))
+            kept = ",".join(each for each in present if each not in tables)
+            edits.override(_own_cleanup(edits, configuration, service), "milter_header_checks", kept)
+
+
+def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
+    """Return the content filter that all held mail has missed, or an empty text. Raises `Refusal` if that varies."""
+    early = [each for each in holds if each.missed]
+    if not early:
+        return ""
+    missed = configuration.value("content_filter", early[0].passed[0])
+    if any(each.missed != (missed,) for each in holds):
+        raise Refusal(
+            f"a rule in {early[0].rule.setting} holds mail before {early[0].missed[0]}, "
+            "and one port cannot give each released mail the filter that it has missed",
+            subject=early[0].rule.setting,
+            remedy="hold mail only where the filter hands it back: take that rule out, and run this again",
+        )
+    return missed
 
 
 def _add_release_port(edits: Edits, configuration: Configuration, release: Endpoint, holds: Sequence[Hold]) -> None:
@@ -179,12 +243,13 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
             subject=port.key,
             remedy="give the node a free port with --release",
         )
-    edits.explain("Quarantine: released mail comes back at a port that neither filters, refuses nor rewrites it.")
+    edits.explain("Quarantine: released mail comes back at a port that repeats nothing and refuses nothing.")
     port = port or edits.service(f"{release} inet n - n - - smtpd")
     cleanup = edits.service("release-cleanup unix n - n - 0 cleanup")
     edits.override(cleanup, "message_size_limit", "0")
     edits.override(port, "cleanup_service_name", cleanup.name)
     edits.override(port, "mynetworks", "[::1]" if ":" in release.host else "127.0.0.1")
+    edits.override(port, "content_filter", _missed_filter(configuration, holds))
     _override_all(edits, configuration, port, _PORT, _PORT_IF_SET)
     _add_mappings(edits, configuration, port, cleanup, holds)
 
@@ -192,22 +257,19 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
 def _add_mappings(
     edits: Edits, configuration: Configuration, port: MasterService, cleanup: MasterService, holds: Sequence[Hold]
 ) -> None:
-    """Have the port for released mail apply just those mappings that the mail has missed by being held."""
-    options = ["no_header_body_checks", "no_unknown_recipient_checks"]
-    done = set(paths.MAPPINGS).intersection(*(filter_rules.applied_mappings(configuration, each) for each in holds))
-    is_mapped = all(any(paths.is_mapping(configuration, service) for service in each.passed) for each in holds)
-    is_due = any(filter_rules.missed_mappings(configuration, each) for each in holds)
-    if is_mapped and not is_due and "always_bcc" not in done:
-        edits.explain("Quarantine: addresses are mapped before mail is held, so a release must not map them again.")
-        edits.override_list(port, "receive_override_options", ["no_address_mappings", *options])
+    """Have the port for released mail repeat no mapping, except for the copy to the archive."""
+    options = "no_header_body_checks,no_unknown_recipient_checks"
+    if not all("always_bcc" in filter_rules.applied_mappings(configuration, each.passed) for each in holds):
+        edits.explain("Quarantine: held mail misses no mapping of addresses, so a release must not map them again.")
+        edits.override(port, "receive_override_options", f"no_address_mappings,{options}")
         return
-    edits.explain("Quarantine: a release applies the mappings that held mail has missed, and copies to the archive.")
-    edits.override_list(port, "receive_override_options", options)
-    for name in paths.MAPPINGS:
-        if name not in done or name == "always_bcc":
+    edits.explain("Quarantine: a release copies to the archive, and maps no other address.")
+    edits.override(port, "receive_override_options", options)
+    for name in MAPPINGS:
+        if name == "always_bcc":
             edits.inherit(cleanup, name)
-        elif name == "virtual_alias_maps" and "always_bcc" in done:
-            edits.override_list(cleanup, name, paths.aliases_of_archive(configuration))
+        elif name == "virtual_alias_maps":
+            edits.override(cleanup, name, ",".join(paths.aliases_of_archive(configuration)))
         else:
             edits.override(cleanup, name, "")
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from raftcluster.mail.files.content import is_name
-from raftcluster.mail.files.usage import CHANGED, find_uses, is_noticed
-from raftcluster.mail.postconf import Configuration
+from raftcluster.mail.files.usage import CHANGED, PROXIED, find_uses, is_noticed
+from raftcluster.mail.postconf import Configuration, split_list
 from raftcluster.mail.postfix.edits import Edits
-from raftcluster.mail.postfix.restrictions import classes
 
 _LISTS_OF_TABLES: Final = ("_maps", "_checks", "_domains", "mydestination", "mynetworks", "postscreen_access_list")
 """A parameter whose name ends like this takes a table as it is. A restriction needs a word before it."""
@@ -25,18 +25,25 @@ def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
         return
     edits.explain("Tables: have Postfix notice a change of a shared file without a reload.")
     uses = find_uses(configuration, changed.parent)
+    done: set[tuple[str, str]] = set()
     for use in uses:
         if not (is_name(use.name) and use.is_read_once) or use.runs_commands or is_noticed(use, uses, configuration):
             continue
-        service = configuration.services.get(use.setting.rpartition("/")[0])
-        items = edits.items(use.parameter, service)
+        text = edits.written(use.setting)
         table = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{changed}"
-        if table in items or all(_names_another_list(each) for each in items):
+        if (use.setting, table) in done or all(_names_another_list(each) for each in split_list(text)):
             continue
-        if use.parameter.endswith("_restrictions") or use.parameter in classes(configuration):
-            edits.set_list(use.parameter, ["check_client_access", table, *items], service)
+        if use.parameter.endswith("_restrictions") or use.parameter in configuration.classes():
+            addition = partial(edits.insert, use.setting, 0, f"check_client_access {table}")
         elif use.parameter.endswith(_LISTS_OF_TABLES):
-            edits.set_list(use.parameter, [*items, table], service)
+            addition = partial(edits.append, use.setting, table)
+        else:
+            continue
+        is_listed = use.setting in configuration.sources(PROXIED) or table in edits.written(PROXIED)
+        if use.is_proxied and not is_listed:  # This comes first, since a process that starts in between would fail.
+            edits.append(PROXIED, table)
+        addition()
+        done.add((use.setting, table))
 
 
 def _names_another_list(item: str) -> bool:

@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
+
+from raftcluster.mail.postconf import split_entry, split_list
 
 TABLE_BYTES: Final = 1024 * 1024
 """This much of a table's file is read. Larger ones list addresses, and the node reads them again every minute."""
+IN_FILES: Final = ("btree", "cdb", "cidr", "dbm", "hash", "lmdb", "pcre", "regexp", "sdbm", "texthash")
 
-_INLINE: Final = ("inline", "static")
-_IN_FILES: Final = ("btree", "cdb", "cidr", "dbm", "hash", "lmdb", "pcre", "regexp", "sdbm", "texthash")
+
+class Entry(NamedTuple):
+    """One entry of a table."""
+
+    key: str
+    """A key or a pattern. It is empty in a static table."""
+    action: str
+
+    @property
+    def matches_all(self) -> bool:
+        """True if the key is one of the usual ways to write "everything"."""
+        return re.fullmatch(r"|0\.0\.0\.0/0|/\^?(?:\.[*+]?)?/|/\^?\.[*+]\$/", self.key) is not None
 
 
 def is_table(item: str) -> bool:
@@ -17,15 +30,28 @@ def is_table(item: str) -> bool:
     return re.match(r"(?!inet:|unix:)[a-z_]+:", item) is not None
 
 
-def read_entries(table: str) -> list[str] | None:
-    """Return the entries of a table, each on one line. The result is None for a database or an unreadable file."""
+def read_entries(table: str) -> list[Entry] | None:
+    """Return the entries of a table. The result is None for a database or an unreadable file."""
     kind, _, name = table.removeprefix("proxy:").partition(":")
-    if kind in _INLINE or (kind in _IN_FILES and name.startswith("{")):
-        return _inner_entries(name) or [name.strip("{} ")]
-    if kind not in _IN_FILES:
+    if kind == "static":
+        return [Entry("", without_braces(name))]
+    if kind == "inline":
+        pairs = (without_braces(each).partition("=") for each in split_list(without_braces(name)))
+        return [Entry(key.strip(), action.strip()) for key, _, action in pairs]
+    if kind not in IN_FILES:
         return None
+    lines = [*map(without_braces, split_list(without_braces(name)))] if name.startswith("{") else _read_lines(name)
+    return None if lines is None else [Entry(*split_entry(kind, each)) for each in lines]
+
+
+def without_braces(text: str) -> str:
+    """Return what stands within the outer braces, or the text itself if it has none."""
+    return text[1:-1].strip() if text.startswith("{") and text.endswith("}") else text
+
+
+def _read_lines(path: str) -> list[str] | None:
     try:
-        with open(name, "rb") as file:
+        with open(path, "rb") as file:
             content = file.read(TABLE_BYTES + 1)
     except OSError:
         return None
@@ -33,7 +59,3 @@ def read_entries(table: str) -> list[str] | None:
         return None
     lines = [each for each in content.decode(errors="replace").splitlines() if each.strip()[:1] not in ("", "#")]
     return re.sub(r"\n[ \t]+", " ", "\n".join(lines)).splitlines()
-
-
-def _inner_entries(text: str) -> list[str]:
-    return [each.strip() for each in re.findall(r"\{((?:[^{}]|\{[^{}]*\})*)\}", text.strip()[1:-1])]

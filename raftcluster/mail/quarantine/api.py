@@ -213,6 +213,8 @@ class Quarantine:
         self._open: OpenMessage | None = None
         self.index: SearchIndex | None = None
         """The index that speeds up `search`. A node that keeps the messages itself sets it."""
+        self.delivery_for: Callable[[str], Deliver] | None = None
+        """Chooses the delivery by the host that has held a message. A node that keeps the messages itself sets it."""
         self._deliver: Deliver | None = None
         self._closed = threading.Event()
 
@@ -239,6 +241,7 @@ class Quarantine:
         for each in keys or [b""]:
             check_key(each)
         self._keys, self._open, self._deliver = keys, open_message, deliver
+        self.delivery_for = None
 
     def new_id(self) -> str:
         """Return an id for a `capture` that may be repeated. It cannot be guessed, and later ids are greater."""
@@ -658,7 +661,7 @@ class Quarantine:
         self, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
     ) -> RecipientState:
         assert self._open is not None
-        assert self._deliver is not None
+        deliver = self._delivery_of(message)
         ident = message.content.id
         number = last.number
         arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
@@ -674,7 +677,7 @@ class Quarantine:
         end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # before another node can claim it: see DESIGN.md
         token = self._claim(command, deadline)
         try:
-            said = self._deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
+            said = deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
         except DeliveryFailed as error:
             self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
             raise
@@ -731,7 +734,7 @@ class Quarantine:
             body = _read_body(self._open, message.content)
             recipient = message.envelope.recipients[number - 1]
             end = _boot_seconds() + limits.QUARANTINE_CLAIM_SECONDS
-            send = partial(self._deliver, message.envelope, recipient, body, lambda: end - _boot_seconds())
+            send = partial(self._delivery_of(message), message.envelope, recipient, body, lambda: end - _boot_seconds())
             self._alone.deliver(ident, number, author, send)
             return self.show(id).recipients[number - 1]
 
@@ -889,6 +892,10 @@ class Quarantine:
     def close(self) -> None:
         """Stop proposing outcomes. `Node.close` calls this, and a second call does nothing."""
         self._closed.set()
+
+    def _delivery_of(self, message: HeldMessage) -> Deliver:
+        assert self._deliver is not None
+        return self._deliver if self.delivery_for is None else self.delivery_for(message.content.node)
 
     def _open_here(self) -> OpenMessage | None:
         """Return the function with which a search reads messages. It must not wait for other hosts."""

@@ -16,6 +16,7 @@ from raftcluster.mail.quarantine.backup import MessageFiles
 from raftcluster.mail.quarantine.census import Census
 from raftcluster.mail.quarantine.copies import STREAM
 from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
+from raftcluster.mail.quarantine.handing_back import RELEASE_STREAM
 from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
@@ -98,6 +99,9 @@ class QuarantineExtension(Extension):
             holding.listen,
             holding.release,
             lambda: {each.node_id: each.joined_at for each in context.node.members.list()},
+            lambda: {
+                each.name: each.node_id for each in context.node.members.list() if each.node_id != context.host.id
+            },
         )
 
     def start(self) -> None:
@@ -151,4 +155,7 @@ class QuarantineExtension(Extension):
     def streams(self) -> Mapping[str, StreamService]:
         if self.held_mail is None:
             return {}
-        return {STREAM: StreamService(self.held_mail.copies.serve, QUARANTINE_STREAMS)}
+        return {
+            STREAM: StreamService(self.held_mail.copies.serve, QUARANTINE_STREAMS),
+            RELEASE_STREAM: StreamService(self.held_mail.handing_back.serve, QUARANTINE_STREAMS),
+        }

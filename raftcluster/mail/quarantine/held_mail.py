@@ -14,7 +14,7 @@ import smtplib
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
@@ -33,6 +33,7 @@ from raftcluster.mail.quarantine.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
+from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.index import SearchIndex
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage
@@ -73,6 +74,7 @@ class HeldMail:
         listen: str | Address,
         release: str | Address,
         members: ReadMembers,
+        other_members: Callable[[], Mapping[str, str]],
     ) -> None:
         """Listen at `listen`; the caller starts `threads`. Raises `Rejected`, `Refusal` and storage errors."""
         try:
@@ -93,11 +95,14 @@ class HeldMail:
         self._naming = threading.Lock()
         self._loop = ""
         self.room = StoreRoom(host, self.store, self.copies.limits_of_others)
-        quarantine.attach(KEY, self.copies.open, PostfixDelivery(self._connect))
+        delivery = PostfixDelivery(self._connect)
+        quarantine.attach(KEY, self.copies.open, delivery)
+        self.handing_back = HandingBack(links, local, other_members, delivery)
+        quarantine.delivery_for = self.handing_back.delivery_for
         self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, folder)
-        self.threads = (self.receiver, self.room, self.index, self._only_copies, self.copies)
+        self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
     def close(self) -> None:

@@ -143,7 +143,10 @@ def test_what_stalls_marked_mail_is_an_alarm_until_the_lines_are_run(
 def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Site) -> None:
     options = (*WITHOUT_GREYLISTING, "--marked-by", "client")
     with site.running(FILTER + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
-        assert site.findings(*options) == [("error", "127.0.0.1:9780/inet/receive_override_options")]
+        assert site.findings(*options) == [
+            ("error", "127.0.0.1:9780/inet/receive_override_options"),
+            ("warning", "header_checks"),
+        ]
         site.send(f"{MARK}Subject: bounced\r\n\r\nText\r\n", "info@lists.example")
         site.release("bounced", "info@lists.example")
         eventually(lambda: "status=bounced (User unknown in virtual alias" in postfix.log(), what="the mail bounces")
@@ -155,13 +158,15 @@ def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Site) -
 
 def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: Site) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
-    with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES):
+    with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
             ("error", "127.0.0.1:9780/inet/receive_override_options"),
             ("warning", "127.0.0.1:10025/inet/receive_override_options"),
+            ("warning", "header_checks"),
         ]
         site.send("Subject: spam, missed\r\n\r\nText\r\n", "info@lists.example")
         assert site.delivered_to("spam, missed") == [ANN]
+        postfix.change("header_checks =")  # That rule holds mail that arrives with a mark before it is scanned.
         site.run_lines(*WITHOUT_GREYLISTING)
         site.send("Subject: spam, held\r\n\r\nText\r\n", "info@lists.example")
         site.release("spam, held", ANN)

@@ -141,3 +141,37 @@ def test_each_way_to_name_a_file_has_its_finding(host: Host) -> None:
         assert [(each.level, each.setting) for each in findings] == ([expected[:2]] if expected else []), main_cf
         if expected:
             assert expected[2] in findings[0].problem
+
+
+def test_the_table_changed_comes_with_the_first_file(host):
+    host.write({"domains.txt": b"example.org\n"})
+    assert (host.shared / "changed.db").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "good", "bad"),
+    [
+        ("nets.txt", "192.0.2.0/24 # the office: ours", "192.0.2.1/24"),
+        ("nets.txt", "[2001:db8::]/32, ![::1]", "2001:db8::/32"),
+        ("nets.txt", "mx.example.org", "192.0.2.0/33"),
+        ("domains.txt", "!a.example .example", "! a.example"),
+        ("domains.txt", "inline:{a.example=1}", "https://a.example"),
+        ("c.cidr", "if 10.0.0.0/8\n10.1.0.0/16 554 no\nendif\n0.0.0.0/0 permit_mynetworks,reject", "0.0.0.0/0 DUNO"),
+    ],
+)
+def test_a_host_keeps_its_file_if_the_setting_that_names_it_cannot_use_the_new_one(host, name, good, bad):
+    host.configure(f"mynetworks = $shared/nets.txt\nrelay_domains = $shared/domains.txt\n{CLIENTS}")
+    host.write({name: b"# empty"})
+    host.write({name: good.encode()})
+    with pytest.raises(FilesNotWritten, match=r"line 2: .* would defer mail"):
+        host.write({name: f"# a change\n{bad}".encode()})
+    assert (host.shared / name).read_text() == f"{good}\n"
+
+
+def test_hash_is_the_default_type_where_postfix_redirects_it(host):
+    """Only Postfix 3.11 knows that parameter. An older `postconf` prints it if another one refers to it."""
+    main_cf = "default_database_type = lmdb\nrelay_recipient_maps = hash:$shared/boxes.table\n"
+    for level, errors in (("disable", 1), ("enable-redirect", 0)):
+        host.configure(f"{main_cf}mail_name = $non_bdb_migration_level\nnon_bdb_migration_level = {level}")
+        host.write(FILES)
+        assert len(host.writer.errors) == errors

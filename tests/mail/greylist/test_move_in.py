@@ -25,7 +25,7 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.importers import (
     berkeley_db,
     inventory,
-    main_cf,
+    move,
     postgrey_options,
     sources,
     spool,
@@ -305,24 +305,6 @@ def test_printable_dumps_hold_any_bytes(key: bytes) -> None:
     assert list(berkeley_db.from_dump(text.splitlines(True), lambda what, _: pytest.fail(what))) == [(key, b"1")]
 
 
-@pytest.mark.parametrize(
-    ("before", "after"),
-    [
-        (
-            "check_policy_service unix:spf, check_policy_service inet:[::1]:10023, x",
-            "check_policy_service unix:spf, NEW, x",
-        ),
-        ("x check_policy_service { inet:localhost:10023, { default_action = DUNNO } }", "x NEW"),
-        ("reject_unauth_destination, permit", "reject_unauth_destination, NEW, permit"),
-        ("x, NEW", "x, NEW"),
-        ("", "permit_mynetworks, permit_sasl_authenticated, reject_unauth_destination, NEW"),
-    ],
-)
-def test_main_cf_keeps_its_other_restrictions(before: str, after: str) -> None:
-    name = "smtpd_recipient_restrictions"
-    assert main_cf.changed_lines({name: before, "myhostname": "mx"}, "10023", "NEW") == [f"{name} = {after}"]
-
-
 def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Site) -> None:
     days = int(NOW / 86_400) + 25_569 - 5
     rows = [
@@ -340,15 +322,13 @@ def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Site) 
     assert site.reason("192.0.9.7", "bot@example.net", "b@example.org") == "early"
 
 
-def test_postgreys_socket_is_replaced_or_a_note_warns(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    name = "smtpd_recipient_restrictions"
-    monkeypatch.setattr(main_cf, "read_parameters", lambda: {name: "check_policy_service unix:private/postgrey"})
+def test_postgrey_is_sought_at_the_socket_or_port_that_its_options_name(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(move, "move_lines", lambda predecessor, port, restriction: ([port], []))
     config = 'POSTGREY_TYPE="unix"\nPOSTGREY_PORT="10030"\nPOSTGREY_SOCKET="/var/spool/postfix/private/postgrey"'
-    found = site.move("postgrey.txt", config, dry_run=True, restriction="NEW")
-    assert found["main_cf"] == [f"{name} = NEW"] and "Nothing was replaced" not in str(found["notes"])
-    for other in ("", config.replace('"unix"', '"inet"')):
-        found = site.move("postgrey.txt", other, dry_run=True, restriction="NEW")
-        assert "Nothing was replaced in main.cf, which still asks unix:private/postgrey" in str(found["notes"])
+    for options, port in ((config, "postgrey"), (config.replace('"unix"', '"inet"'), "10030")):
+        assert site.move("postgrey.txt", options, dry_run=True, restriction="NEW")["main_cf"] == [port]
 
 
 def test_a_dry_run_does_not_claim_the_whitelists(site: Site) -> None:

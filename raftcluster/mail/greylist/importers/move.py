@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.mail.greylist.importers import main_cf, postgrey, rspamd, sqlgrey, triplet_csv
+from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows
 from raftcluster.mail.greylist.key_schemes import from_setting, to_setting
@@ -25,6 +25,7 @@ from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
 from raftcluster.mail.greylist.machine.settings import NAMES, Settings
 from raftcluster.mail.greylist.record_file import BATCH_ROWS, put_all
+from raftcluster.mail.postfix.moving_in import move_lines
 
 _REST: Final = 1.5  # times the duration of a command, so that most checks meet none
 _REST_SECONDS: Final = 0.15  # at most: a longer command has waited for the network or the disk
@@ -85,9 +86,8 @@ def move_in(
         found.notes.append(f"{found.unnamed} more rows were not taken than are named.")
     lines: list[str] = []
     if restriction:
-        parameters = main_cf.read_parameters()
-        lines = main_cf.changed_lines(parameters, found.port, restriction)
-        found.notes += main_cf.warnings(parameters, predecessor, found.port, restriction)
+        lines, notes = move_lines(predecessor, found.port, restriction)
+        found.notes += notes
     return {
         "predecessor": predecessor,
         "dry_run": dry_run,

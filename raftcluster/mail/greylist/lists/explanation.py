@@ -27,9 +27,9 @@ class EntryMatch(NamedTuple):
     """The reason why it does not match, or does not decide."""
 
 
-def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int) -> EntryMatch:
+def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int, delimiters: str = "") -> EntryMatch:
     """Compare an entry with a mail for which the lists have returned `ruling`."""
-    mismatch = _mismatch(entry, query) or ("" if entry.alive(now) else "it has expired")
+    mismatch = _mismatch(entry, query, delimiters) or ("" if entry.alive(now) else "it has expired")
     if mismatch:
         return EntryMatch(entry, False, False, mismatch)
     if entry == ruling.entry:
@@ -64,7 +64,7 @@ def _part(entry: ListEntry) -> str:
     return _PARTS.get(entry.kind, rules.RECIPIENT)
 
 
-def _mismatch(entry: ListEntry, query: ListQuery) -> str:
+def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
     """The reason why an entry does not match, or empty; ignores whether it has expired."""
     if entry.kind == rules.CLIENT:
         return _client_mismatch(entry.pattern, query.client)
@@ -79,7 +79,8 @@ def _mismatch(entry: ListEntry, query: ListQuery) -> str:
     if entry.kind != part:
         return _domain_mismatch(pattern, to_ascii(rules.domain_of(address)), f"the {part} has no domain")
     text = to_ascii(address.decode("utf-8", "replace"))
-    matches = is_match(pattern, text or "<>") if rules.is_expression(pattern) else pattern in covering_addresses(text)
+    covering = covering_addresses(text, delimiters if part == rules.RECIPIENT else "")
+    matches = is_match(pattern, text or "<>") if rules.is_expression(pattern) else pattern in covering
     return "" if matches else f"the {part} is {text or '<>'}"
 
 

@@ -112,7 +112,10 @@ class ListIndex:
     If several have the same pattern, the one in `entries` counts, or else the one in the last file.
     """
 
-    def __init__(self, entries: Iterable[ListEntry], now: int, files: Iterable[KeyedEntries] = ()) -> None:
+    def __init__(
+        self, entries: Iterable[ListEntry], now: int, files: Iterable[KeyedEntries] = (), delimiters: str = ""
+    ) -> None:
+        """Besides `+`, each of `delimiters` begins the extension of a recipient."""
         alive = [entry for entry in entries if entry.alive(now)]
         self.expires = min((entry.expires for entry in alive if entry.expires is not None), default=None)
         """When the first of them expires, in milliseconds of cluster time."""
@@ -129,8 +132,8 @@ class ListIndex:
         self.has_names = not names.is_empty
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
         self.has_senders = not self._senders.is_empty
-        self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
-        self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
+        self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._plain_clients: dict[str, str | None] = {}
         """Address -> name of recent clients that no entry is about. Clients return, and most are on no list."""
         self._plain_recipients: set[bytes] = set()
@@ -228,7 +231,8 @@ class _Networks:
 class _Texts:
     """Look-up of the most specific entry about a name or an address."""
 
-    def __init__(self, keyed: KeyedEntries, which: str, kind: str, domain_kind: str) -> None:
+    def __init__(self, keyed: KeyedEntries, which: str, kind: str, domain_kind: str, delimiters: str = "") -> None:
+        self._delimiters = delimiters
         self._literals = keyed.literals.get((which, kind), {})
         self._domains = keyed.literals.get((which, domain_kind), {})
         self._expressions = rows = keyed.expressions.get((which, kind), {})
@@ -248,7 +252,7 @@ class _Texts:
         if self.is_empty:
             return None
         text = to_ascii(address.decode("utf-8", "replace"))
-        for pattern in covering_addresses(text) if self._literals else ():
+        for pattern in covering_addresses(text, self._delimiters) if self._literals else ():
             if pattern in self._literals:
                 return self._literals[pattern]
         return self._find_wider(text or "<>", text.rpartition("@")[2] if "@" in text else "")

@@ -49,11 +49,17 @@ def to_number(address: str) -> tuple[int, int]:
         return rules.client_bits(address)
 
 
-def covering_addresses(address: str) -> tuple[str, ...]:
-    """The patterns without wildcard that match an address, the most specific first: `u+x@d`, `u@d`, `u+x@`, `u@`."""
+def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:
+    """The patterns without wildcard that match an address, the most specific first: `u+x@d`, `u@d`, `u+x@`, `u@`.
+
+    Each of `delimiters` begins an extension, as `+` does.
+    """
     local, at, domain = address.rpartition("@")
     if not at:  # the null sender, or `postmaster`, which needs no domain
         return (f"{address}@",) if address else ("<>",)
+    if delimiters and (ends := [place for sign in f"+{delimiters}" if (place := local.find(sign)) > 0]):
+        users = [local, *(local[:end] for end in sorted(ends, reverse=True))]
+        return *(f"{user}@{domain}" for user in users), *(f"{user}@" for user in users)
     if "+" in local and (user := local.partition("+")[0]):
         return address, f"{user}@{domain}", f"{local}@", f"{user}@"
     return address, f"{local}@"

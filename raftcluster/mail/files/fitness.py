@@ -1,0 +1,74 @@
+"""Finds the lines of a shared file that Postfix cannot use in the setting which names that file.
+
+`postmap` accepts such a line, because it does not know what the file is for. Postfix then defers the mail whose
+look-up reaches the line.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Final
+
+from raftcluster.mail.files.entries import read_entries
+from raftcluster.mail.postconf import Configuration, split_entry, split_list
+from raftcluster.mail.restriction_names import NEWEST_POSTFIX, is_action
+
+_OF_NETWORKS: Final = ("networks", "_hosts", "_clients", "_exceptions", "_exclusions", "debug_peer_list")
+_OF_DOMAINS: Final = ("_domains", "mydestination")
+
+
+def unusable_lines(configuration: Configuration, parameter: str, kind: str, text: str) -> Iterator[str]:
+    """Yield the number and the fault of each such line. `kind` is the type of the table, or empty for a plain list."""
+    if not kind and parameter.endswith((*_OF_NETWORKS, *_OF_DOMAINS)):
+        yield from _in_list(configuration, text, has_networks=parameter.endswith(_OF_NETWORKS))
+    elif kind and (re.fullmatch(r"smtpd_\w+_restrictions", parameter) or parameter in configuration.classes()):
+        yield from _in_access_table(configuration, kind, text)
+
+
+def _in_list(configuration: Configuration, text: str, *, has_networks: bool) -> Iterator[str]:
+    for number, line in enumerate(text.split("\n"), 1):
+        for item in takewhile(lambda each: not each.startswith("#"), split_list(line)):
+            pattern = item.lstrip("!")
+            if fault := _pattern_fault(configuration, pattern) or (has_networks and _network_fault(pattern)):
+                yield f"line {number}: {item!r:.80} {fault}"
+
+
+def _pattern_fault(configuration: Configuration, pattern: str) -> str:
+    if not pattern:
+        return "must be followed by what it excludes, without a space"
+    if pattern.startswith("/"):
+        return "" if os.path.exists(pattern) else "begins with a slash, but is not the name of a file"
+    if ":" in pattern and not pattern.startswith("[") and pattern.partition(":")[0] not in configuration.table_types:
+        return "has a colon, but is not a table; an IPv6 address needs brackets, as in [2001:db8::]/32"
+    return ""
+
+
+def _network_fault(pattern: str) -> str:
+    """Postfix takes all else for a host name, which may match nothing but does no harm."""
+    if pattern.startswith("/") or not re.fullmatch(r"(?=.*[:/])[][0-9a-fA-F:./]+", pattern):
+        return ""
+    network = re.sub(r"^\[([^]]*)\](?=/|$)", r"\1", pattern)
+    try:
+        meant = ipaddress.ip_network(network, strict=False)
+    except ValueError:
+        return "is not a network"
+    address, _, length = network.partition("/")
+    if "." in length:
+        return f"has a netmask; write /{meant.prefixlen}"
+    if ipaddress.ip_address(address) != meant.network_address:
+        return f"has bits beyond its prefix; the network's address is {meant.network_address}"
+    return ""
+
+
+def _in_access_table(configuration: Configuration, kind: str, text: str) -> Iterator[str]:
+    if configuration.version > NEWEST_POSTFIX:
+        return
+    classes = {name for each in (None, *configuration.services.values()) for name in configuration.classes(each)}
+    for entry in read_entries(text):
+        _, action = split_entry(kind, " ".join(each.text for each in entry.lines))
+        if action and "$" not in action.split()[0] and not is_action(action, classes):
+            yield f"line {entry.number}: {action.split()[0]!r:.80} is not an action, a restriction or a class"

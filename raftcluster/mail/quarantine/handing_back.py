@@ -1,0 +1,173 @@
+"""Releases a message through the host that has held it, if this host's Postfix would treat it differently.
+
+A host's port for released mail does only what that host's own held mail still lacks. Mail that a backup MX has held
+lacks more: the aliases and the filters of the primary. So each host has an *outline* of its Postfix, and remembers
+those of the others. Hosts with equal outlines release each other's mail, also while one of them is down.
+
+The host that releases has the claim. It sends the envelope and the message to the other, which asks for the time that
+is left of the claim before it completes the delivery. Until that question is answered, nothing can have been delivered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+from raftcluster import codec
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal
+from raftcluster.extension import MemberLinks
+from raftcluster.internal.background import Background
+from raftcluster.internal.limits import KIB
+from raftcluster.mail.postconf import MAPPINGS, Configuration, change_times, read_configuration
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.api import Deliver
+from raftcluster.mail.quarantine.deferral import DeliveryDeferred
+from raftcluster.mail.quarantine.envelope import Envelope, Recipient
+from raftcluster.mail.quarantine.machine import DeliveryFailed
+from raftcluster.storage.local import LocalStore
+from raftcluster.transport.stream import Stream
+
+RELEASE_STREAM: Final = "quarantine-release"
+OUTLINE_SECONDS: Final = 60.0
+"""A host asks the others for their outlines this often, and before it releases their mail."""
+FIRST_OUTLINE_SECONDS: Final = 5.0
+OUTCOME_SECONDS: Final = 660.0
+"""This outlasts the other host's wait for the answer of its Postfix."""
+
+_CHUNK_BYTES: Final = 256 * KIB
+_KEY_PREFIX: Final = b"quarantine-outline/"
+_OUTLINED: Final = (*MAPPINGS, "content_filter", "smtpd_proxy_filter", "virtual_mailbox_domains")
+_ERRORS: Final = {each.__name__: each for each in (DeliveryDeferred, DeliveryFailed, OutcomeUnknown)}
+
+Outline = dict[str, str]
+"""Maps parameters to what matters about them. It is empty for a host whose Postfix is not known."""
+
+
+class HandingBack(Background):
+    """Its thread keeps the outlines of the other hosts. Any thread may call the methods."""
+
+    def __init__(
+        self, links: MemberLinks, local: LocalStore, other_members: Callable[[], Mapping[str, str]], deliver: Deliver
+    ) -> None:
+        """`other_members` returns their ids by their names, and `deliver` hands a message to this host's Postfix."""
+        super().__init__(
+            "outlines", first_pause=FIRST_OUTLINE_SECONDS, postpone_seconds=OUTLINE_SECONDS, close_seconds=1.0
+        )
+        self._links = links
+        self._local = local
+        self._other_members = other_members
+        self._deliver = deliver
+        self._own: tuple[Configuration, list[int] | None] | None = None
+
+    def delivery_for(self, holder: str) -> Deliver:
+        """Return the delivery for mail that the host `holder` has held. Raises `DeliveryDeferred` if there is none."""
+        peer = self._other_members().get(holder)
+        if peer is None or not (own := self._own_outline()):
+            return self._deliver
+        is_up = self._learn_outline(peer)
+        theirs = self._known_outline(peer)
+        differing = [name for name in own if theirs.get(name, own[name]) != own[name]]
+        if not differing:
+            return self._deliver
+        if is_up:
+            return partial(self._deliver_through, peer, holder)
+        raise DeliveryDeferred(
+            f"{holder} has held this mail and does not answer; its Postfix differs from this host's in "
+            f"{', '.join(differing)}, so from here the mail could bounce or miss a filter",
+            subject=holder,
+            remedy=f"release it when {holder} runs again; if that host is gone for good, remove it first",
+        )
+
+    def serve(self, stream: Stream) -> None:
+        """Answer a member's request. Thread: the stream's."""
+        match stream.receive():
+            case ["outline"]:
+                stream.send(self._own_outline())
+            case ["deliver", values, int(number), int(size)] if size <= limits.QUARANTINE_MESSAGE_BYTES:
+                envelope = Envelope.of(values)
+                message = b"".join(stream.receive() for _ in range(0, size, _CHUNK_BYTES))
+                self._deliver_for(stream, envelope, envelope.recipients[number], message)
+
+    def _step(self) -> float:
+        for peer in self._other_members().values():
+            if not self._closed.is_set():
+                self._learn_outline(peer)
+        return OUTLINE_SECONDS
+
+    def _own_outline(self) -> Outline:
+        own = self._own
+        if own is None or own[1] != change_times(own[0].directory):
+            with suppress(Refusal):  # The alarm `postfix-unchecked` reports that. The last outline stands.
+                times = None if own is None else change_times(own[0].directory)
+                configuration = read_configuration()
+                own = self._own = None if configuration is None else (configuration, times)
+        if own is None:
+            return {}
+        used = {setting.rpartition("/")[2] for setting, value in own[0].settings() if value}
+        outline = {name: "set" if name in used else "" for name in _OUTLINED}
+        # By an old default these are the host's own names, which differ between equal hosts.
+        relayed = own[0].value("relay_domains")
+        return outline | {"relay_domains": "" if relayed == own[0].value("mydestination") else relayed}
+
+    def _learn_outline(self, peer: str) -> bool:
+        """Ask a member for its outline and store it. Return False if it does not answer."""
+        link = self._links.links().get(peer)
+        if link is None or RELEASE_STREAM not in link.hello.get("streams", ()):
+            return False
+        try:
+            with closing(self._links.open_stream(peer, RELEASE_STREAM)) as stream:
+                stream.send(["outline"])
+                outline = stream.receive()
+        except RaftclusterError:
+            return False
+        if isinstance(outline, dict) and outline != self._known_outline(peer):
+            self._local.put(_KEY_PREFIX + peer.encode(), codec.pack(outline))
+        return True
+
+    def _known_outline(self, peer: str) -> Outline:
+        stored = self._local.get(_KEY_PREFIX + peer.encode()) if self._local.begun else None
+        return {} if stored is None else dict(codec.unpack(stored))
+
+    def _deliver_through(
+        self,
+        peer: str,
+        holder: str,
+        envelope: Envelope,
+        recipient: Recipient,
+        message: bytes,
+        left: Callable[[], float],
+    ) -> str:
+        may_be_delivered = False
+        try:
+            with closing(self._links.open_stream(peer, RELEASE_STREAM)) as stream:
+                stream.send(["deliver", envelope.values(), envelope.recipients.index(recipient), len(message)])
+                for start in range(0, len(message), _CHUNK_BYTES):
+                    stream.send(message[start : start + _CHUNK_BYTES])
+                answer = stream.receive(max(1.0, left()))
+                if answer == ["left"]:
+                    may_be_delivered = True
+                    stream.send(left())
+                    answer = stream.receive(OUTCOME_SECONDS)
+        except RaftclusterError as error:
+            problem = f"the connection to {holder}, which delivers this mail, was lost: {error.message}"
+            if may_be_delivered:
+                remedy = "look into Postfix's log there before you release it again"
+                raise OutcomeUnknown(problem, subject=holder, remedy=remedy) from error
+            raise DeliveryDeferred(problem, subject=holder, remedy="release it again") from error
+        outcome, text, remedy = answer
+        if outcome != "delivered":
+            raise _ERRORS.get(outcome, OutcomeUnknown)(f"at {holder}, {text}", subject=holder, remedy=remedy)
+        return f"at {holder}: {text}"
+
+    def _deliver_for(self, stream: Stream, envelope: Envelope, recipient: Recipient, message: bytes) -> None:
+        def left() -> float:
+            stream.send(["left"])
+            return float(stream.receive())
+
+        try:
+            answer = ["delivered", self._deliver(envelope, recipient, message, left), ""]
+        except (DeliveryFailed, OutcomeUnknown) as error:
+            answer = [type(error).__name__, error.message, error.remedy]
+        stream.send(answer)

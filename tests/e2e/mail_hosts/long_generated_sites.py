@@ -1,0 +1,32 @@
+"""Many generated sites keep the rules of `sites.trial`. SEED is the first seed, and SITES their number."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.e2e.mail_hosts.sites import public
+from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.trial import Trial
+from tests.e2e.mail_hosts.sites.world import running_world
+
+FIRST = int(os.environ.get("SEED", "1"))
+COUNT = int(os.environ.get("SITES", "500"))
+
+
+@pytest.fixture(scope="module")
+def world():
+    with running_world() as running:
+        yield running
+
+
+@pytest.mark.parametrize("name", public.SITES)
+def test_a_public_configuration_gets_working_commands(world, name):
+    assert Trial(world, public.SITES[name], FIRST).run() == set()
+
+
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
+def test_a_generated_site_keeps_the_rules(world, seed):
+    declined = Trial(world, generate(seed), seed).run()
+    print(f"site {seed} is declined for: {', '.join(sorted(declined)) or 'nothing'}")

@@ -1,0 +1,131 @@
+"""A few generated sites, and chosen ones, with a running Postfix. `long_generated_sites` has many more."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.mail.postfix import probes
+from tests.e2e.mail_hosts.sites import site as names
+from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, UNKNOWN, Site, smtpd
+from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx
+from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
+from tests.e2e.node import settle
+from tests.e2e.quarantine_lines import MAIN_LINES
+from tests.support.helpers import SEED, eventually
+
+SMTP = {smtpd("smtp"): {}}
+PARTNERS = f"check_client_access inline:{{{names.PARTNER}=OK}}"
+FILTER = f"scan:[127.0.0.1]:{names.SCANNER}"
+SCANNED = {names.SCAN: {}, smtpd(f"127.0.0.1:{names.RETURN}"): {"content_filter": "", "smtpd_sender_restrictions": ""}}
+MILTER_AND_SCANNER = {"smtpd_milters": names.SPAM_MILTER, "content_filter": FILTER}
+CHOSEN = {
+    "own clients come late, and another port relays by a table": Site(
+        {"smtpd_recipient_restrictions": f"permit_auth_destination, permit_mynetworks, {PARTNERS}, reject"},
+        SMTP | {smtpd("submission"): {"smtpd_relay_restrictions": f"{PARTNERS}, reject"}},
+        ports=[25, 587],
+    ),
+    "default restrictions beside such a port, a backup MX and a second instance": Site(
+        {"virtual_alias_maps": names.ALIASES},
+        SMTP | {smtpd(2525): {"smtpd_relay_restrictions": f"{PARTNERS}, reject"}},
+        ports=[25, 2525],
+        has_backup=True,
+        has_second_instance=True,
+    ),
+    "a milter marks, and a filter scans": Site(MILTER_AND_SCANNER, SMTP | SCANNED, marker="milter"),
+    "a table calls the filter": Site(
+        {"smtpd_sender_restrictions": f"check_sender_access regexp:{{ {{/./ FILTER {FILTER}}} }}"},
+        SMTP | SCANNED,
+        marker="content-filter",
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def world():
+    with running_world() as running:
+        yield running
+
+
+def set_up(world, instance, site):
+    instance.configure(site)
+    instance.run(world.command(instance, "lines").stdout)
+    assert instance.start()
+
+
+def hold(world, recipient, text, host=1):
+    subject = world.new_word()
+    mail = (25, "outsider", subject, [recipient], f"Subject: {subject} {text}\r\n", host)
+    eventually(lambda: world.talk(*mail) == (250,))
+    return subject, eventually(lambda: world.held().get(subject))
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + 3))
+def test_a_generated_site_keeps_the_rules(world, seed):
+    assert "quarantine" not in Trial(world, generate(seed), seed).run()
+
+
+@pytest.mark.parametrize("name", CHOSEN)
+def test_a_chosen_site_gets_working_commands(world, name):
+    assert Trial(world, CHOSEN[name], SEED, typing_errors=0).run() == set()
+
+
+def test_mail_that_a_rule_of_the_site_holds_before_the_scanner_is_scanned_at_its_release(world):
+    world.clear()
+    rule = dict(line.split(" = ") for line in MAIN_LINES.splitlines())
+    set_up(world, world.primary, Site(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
+    for body, recipients in (("Hello", [ANN]), ("PRETEND-VIRUS", [])):
+        subject, ids = hold(world, ANN, f"for the milter\r\n\r\n{body}")
+        world.release(ids, 1)
+        assert [each.recipient for each in world.take_arrivals(subject)] == recipients
+    assert not world.held()
+
+
+def test_the_check_finds_a_dead_port_and_a_dead_policy_service(world, monkeypatch):
+    dead = {smtpd(2525): {"smtpd_tls_security_level": "mey"}}
+    set_up(
+        world, world.primary, Site({"smtpd_data_restrictions": "check_policy_service inet:127.0.0.1:1"}, SMTP | dead)
+    )
+    assert world.talk(25, "outsider", world.new_word(), [ANN, UNKNOWN]) == (GREYLISTED, 550)
+    monkeypatch.setattr(probes, "GREETING_SECONDS", 3)
+    said = world.command(world.primary, "check").stdout
+    assert "error: greylisting: 2525/inet\n  This port does not answer" in said
+    assert "error: greylisting: smtpd_data_restrictions\n  No program listens at inet:127.0.0.1:1," in said
+    assert "policy server was last asked at" in said
+
+
+def test_an_opt_out_covers_the_extensions_that_postfix_knows(world):
+    set_up(world, world.primary, Site({"recipient_delimiter": "+-"}, SMTP))
+    world.nodes[1].said("greylist", "lists", "add", "opt-out", "recipient", BOB)
+    recipients = [each.replace("@", "-shop@") for each in (ANN, BOB)]
+    eventually(lambda: world.talk(25, "outsider", world.new_word(), recipients) == (GREYLISTED, 250))
+
+
+def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
+    text = "127.0.0.0/8\n198.19.5.1/24\n"
+    world.primary.configure(Site({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
+    assert world.primary.start()
+    assert world.talk(25, "outsider", "any", [ANN])[0] >= 400
+    world.primary.configure(Site({"mynetworks": f"{world.shared}/nets.txt"}, SMTP))
+    done = world.nodes[1].command("files", "put", "nets.txt", "-", "--force", stdin=text)
+    assert done.returncode == 4 and "line 2" in done.stderr and "198.19.5.0" in done.stderr
+
+
+def test_mail_of_the_backup_mx_is_released_through_it_or_not_at_all(world):
+    world.clear()
+    set_up(world, world.primary, Site({"virtual_alias_maps": names.ALIASES}, SMTP))
+    set_up(world, world.backup, backup_mx(world))
+    subject, ids = hold(world, INFO, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
+    world.backup.stop()
+    with pytest.raises(RaftclusterError, match="at mx2, cannot connect"):
+        world.release(ids, 1)
+    world.nodes[2].stop()
+    with pytest.raises(RaftclusterError, match=r"mx2 has held this mail .* virtual_alias_maps"):
+        world.quarantine(1).release_alone(ids[0], 1)
+    world.nodes[2].launch(*SERVE)
+    eventually(lambda: world.hosts.listens(2, 10023, at="127.0.0.1"))
+    settle(each.directory for each in world.nodes.values())
+    assert world.backup.start()
+    world.release(ids, 1)
+    assert [each.recipient for each in world.take_arrivals(subject)] == [BOB]
