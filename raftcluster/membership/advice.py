@@ -254,6 +254,8 @@ def _go_on_without(situation: Situation, name: str) -> NextStep:
     hindered = (MemberStanding.FULL, MemberStanding.OUTSIDE, MemberStanding.FORKED)
     if situation.can_change_members(MemberStanding.UP, *hindered):  # `recover` refuses while a majority answers.
         return step_for(situation, situation.having(*hindered)[0])
+    if foreign := situation.having(MemberStanding.FOREIGN):  # That may be the cluster which has taken this one's place.
+        return _choose(situation, foreign[0])
     # An observer may have later data, or be stopped for its own recovery. One is tried, because there may be dozens.
     observers = situation.having(MemberStanding.SILENT)
     is_one_tried = any(each in situation.observers for each in situation.having(MemberStanding.GONE))

@@ -239,3 +239,10 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
 def test_a_trouble_that_names_only_its_cause_gets_a_remedy(code: str, advice: str) -> None:
     (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
     assert advice in found.alarm.remedy
+
+
+def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
+    standings = {"arb": MemberStanding.UP, "mx1": MemberStanding.SILENT, "mx2": MemberStanding.FOREIGN}
+    step = next_step(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
+    assert step["command"] == "" and "Choose the data to keep" in step["cause"]
+    assert "raftcluster recover" in step["if_gone"]["command"]
