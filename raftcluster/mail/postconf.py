@@ -82,6 +82,8 @@ class Configuration:
         listing = _run_postconf(("-x",), directory)
         self.unused: list[str] = re.findall(r"unused parameter: ([^=\s]+)=", listing.stderr)
         """The names that main.cf or master.cf sets, and that mean nothing to Postfix."""
+        self.undefined: list[str] = re.findall(r"undefined parameter: (\S+)", listing.stderr)
+        """The names that they refer to, and that nothing sets."""
         self.parameters: Mapping[str, str] = to_parameters(listing.stdout)
         """All parameters of main.cf, also those that have their default, with each `$name` expanded."""
         overrides = to_parameters(postconf("-xP", directory=directory))

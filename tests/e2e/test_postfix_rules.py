@@ -475,3 +475,43 @@ def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
     assert note in " ".join(found.notes) and bool(found.notes) == bool(note)
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "options", "words"),
+    [
+        (RSPAMD + AMAVIS, RETURN_PORT, ("--release", "127.0.0.1:10025"), "give the node a free port"),
+        ("header_checks = regexp:{ {/^X-Spam-Flag: YES/ DISCARD} }", "", (), "would overrule"),
+        ("", "submission inet n - n - - smtpd -o syslog_name = x", (), "has one around ="),
+        ("", "submission inet n - n - - smtpd -o syslog_name=x # ours", (), "`#` in master.cf"),
+    ],
+)
+def test_the_quarantine_takes_nothing_over_that_has_another_use(main, master, options, words, tmp_path):
+    done = Site(tmp_path, main, master).command("lines", *QUARANTINE, *options)
+    assert (done.returncode, done.stdout) == (4, "")
+    assert words in done.stderr
+
+
+def test_the_rule_moves_behind_a_filter_that_is_added_later(tmp_path):
+    site = Site(tmp_path, ALIASES, RETURN_PORT)
+    site.set_up(*QUARANTINE)
+    site.run("postconf -c . content_filter=smtp:[127.0.0.1]:10024 receive_override_options=no_address_mappings")
+    site.set_up(*QUARANTINE)
+    assert site.findings(*QUARANTINE) == []
+    site.run("postconf -c . header_checks=static:WARN")
+    assert site.findings(*QUARANTINE) == [("warning", "marked-smtp-cleanup/unix/nested_header_checks")]
+
+
+@pytest.mark.parametrize(
+    ("program", "next_filter", "places"),
+    [
+        ("/usr/bin/spamc -e /usr/sbin/sendmail", "smtp:[127.0.0.1]:10024", "127.0.0.1:10025/inet"),
+        ("/usr/local/bin/filter.sh", "", "127.0.0.1:10025/inet and pickup/unix"),
+    ],
+)
+def test_mail_from_a_pipe_is_held_wherever_it_may_leave_its_last_filter(program, next_filter, places, tmp_path):
+    master = f"""smtp inet n - y - - smtpd -o content_filter=scan
+scan unix - n n - - pipe user=nobody argv={program}
+pickup unix n - y 60 1 pickup -o content_filter={next_filter}
+{RETURN_PORT}"""
+    assert f"passes {places}.\n" in Site(tmp_path, "", master).command("lines", *QUARANTINE).stdout

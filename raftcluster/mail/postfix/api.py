@@ -48,6 +48,8 @@ def edits_for(use: PostfixUse, directory: str | os.PathLike[str] | None) -> Edit
     if configuration.version < OLDEST_POSTFIX:
         version = configuration.value("mail_version")
         raise Refusal(f"Postfix {version} is too old for these lines", subject="postconf", remedy="use 3.0 or later")
+    for mistake in (each for server in paths.servers(configuration) for each in syntax.entry_mistakes(server)):
+        raise mistake.to_refusal()
     edits = Edits(configuration, names_directory=directory is not None)
     if use.policy is not None:
         with edits.all_or_none("greylisting"):

@@ -56,6 +56,10 @@ class _Examiner:
         elif use.policy or use.quarantine:
             problem = "Postfix has no SMTP server for mail from other sites."
             self._find("warning", "master.cf", problem, "Enable the service `smtp inet`.")
+        for port in paths.smtp_ports(configuration):
+            is_for_own_mail = paths.is_for_submission(port) or to_endpoint(port.name).is_loopback
+            if port.command == "smtpd" and port not in entrances and not is_for_own_mail:
+                self._unjudged.append(f"If other sites send mail to {port.key}, it needs the same lines by hand.")
         for entrance in entrances:
             if use.policy is not None:
                 self._describe_greylisting(entrance, use.policy)
@@ -65,7 +69,7 @@ class _Examiner:
             names = sorted({each.name for each in find_uses(configuration, Path(use.files))})
             self._seen.append(f"Of the files in {use.files}, Postfix names {', '.join(names) or 'none'}.")
         self._look_at_tables()
-        self._look_at_unused_parameters()
+        self._look_for_mistyped_names()
         self._unjudged += [
             f"The instance in {each} needs a check of its own." for each in other_instances(configuration)
         ]
@@ -130,11 +134,14 @@ class _Examiner:
             elif read_entries(table) is None:
                 self._unjudged.append(f"The table {table} was not read. It may exempt mail, or send it to a filter.")
 
-    def _look_at_unused_parameters(self) -> None:
+    def _look_for_mistyped_names(self) -> None:
         known = [*self._configuration.parameters]
         for name in self._configuration.unused:
             for meant in difflib.get_close_matches(name, known, n=1, cutoff=0.9):
                 self._find("warning", name, "Postfix ignores this parameter.", f"Write {meant}, or remove it.")
+        for name in self._configuration.undefined:
+            for meant in difflib.get_close_matches(name, [*known, *self._configuration.unused], n=1, cutoff=0.9):
+                self._find("warning", name, "Nothing sets this parameter, so it is empty.", f"Compare it with {meant}.")
 
     # These methods ask the running programs.
 

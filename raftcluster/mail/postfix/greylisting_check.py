@@ -29,7 +29,7 @@ def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
         others = policy_services.other_greylisters(configuration, server, policy)
         for each in others:
             problem = f"Postfix asks {address(each.argument)}, which seems to be another greylister."
-            yield _warning(each.setting, problem, MOVE_IN)
+            yield _warning(each.setting, problem, f"{MOVE_IN.capitalize()}.")
         if server in entrances and not ways and not others:
             yield _why_not_asked(configuration, server, policy)
         for *before, last in ways:

@@ -76,10 +76,10 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
 
 def _check_understood(configuration: Configuration, entrance: MasterService, policy: str) -> None:
     for mistake in mistakes(configuration, entrance):
-        raise Refusal(f"in {mistake.setting}, {mistake.fault}", subject=mistake.setting, remedy="correct that first")
+        raise mistake.to_refusal()
     for each in policy_services.other_greylisters(configuration, entrance, policy):
         problem = f"{each.setting} asks {policy_services.address(each.argument)}, which seems to be another greylister"
-        raise Refusal(problem, subject=each.setting, remedy="replace it with `raftcluster greylist move-in`")
+        raise Refusal(problem, subject=each.setting, remedy=policy_services.MOVE_IN)
     for each in policy_services.questions(configuration, entrance):
         if each.is_trial and policy_services.is_greylisting(configuration, each, policy):
             problem = f"{each.setting} asks the policy server after {TRIAL}"

@@ -83,9 +83,12 @@ def returns(configuration: Configuration, target: str, release: Endpoint) -> lis
         if not content_filter(configuration, each)
     ]
     transport = configuration.services.get(f"{target.partition(':')[0]}/unix")
-    if transport is not None and transport.command == "pipe" and ("sendmail" in transport.arguments or not ports):
-        return [each for each in configuration.services.values() if each.command == "pickup"]
-    return ports
+    if transport is None or transport.command != "pipe":
+        return ports
+    # A script may call sendmail or a port. If `pickup` has a further filter, that one hands mail back at a port.
+    pickups = [each for each in configuration.services.values() if each.command == "pickup"]
+    pickups = [each for each in pickups if not configuration.value("content_filter", each)]
+    return pickups if pickups and "sendmail" in transport.arguments else [*ports, *pickups]
 
 
 def cleanup(configuration: Configuration, service: MasterService) -> MasterService | None:

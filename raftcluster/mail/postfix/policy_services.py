@@ -17,7 +17,7 @@ from raftcluster.mail.postfix.table_text import read_entries, without_braces
 from raftcluster.mail.postfix.use import to_endpoint
 
 ASK: Final = "check_policy_service"
-MOVE_IN: Final = "Run `raftcluster greylist move-in`, which takes over its records and prints what replaces it."
+MOVE_IN: Final = "replace it with `raftcluster greylist move-in`, or correct the address if the node had it before"
 
 _GREYLISTER: Final = re.compile(r"gr[ea]y|:(?:10023|60000|2501)$")
 """The numbers are the usual ports of postgrey and sqlgrey."""

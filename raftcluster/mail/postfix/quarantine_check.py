@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Literal
@@ -42,6 +43,7 @@ def check(
         if not route.effective_holds:
             yield _why_nothing_is_held(configuration, route, rules)
     yield from _check_submission(configuration, node)
+    yield from _check_attached_messages(configuration)
     port = paths.listener(configuration, release) if release.is_loopback else None
     if port is not None and port.command == "smtpd":
         yield from _check_refusals(configuration, port)
@@ -79,6 +81,17 @@ def _check_submission(configuration: Configuration, node: Endpoint) -> Iterator[
                 yield _finding("warning", rule.setting, problem, f"Take the rule out. {RUN_LINES}")
 
 
+def _check_attached_messages(configuration: Configuration) -> Iterator[Finding]:
+    """Yield the header checks that main.cf has got since the lines have made a copy of them for attached messages."""
+    name = "nested_header_checks"
+    for cleanup in configuration.services.values():
+        if "raftcluster_header_checks" in cleanup.overrides and "header_checks" not in cleanup.overrides:
+            own = split_list(configuration.value(name, cleanup))
+            if missing := [each for each in split_list(configuration.value(name)) if each not in own]:
+                problem = f"{missing[0]} does not see the headers of messages that are attached to incoming mail."
+                yield _finding("warning", configuration.setting(name, cleanup), problem, "Add that table there.")
+
+
 def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Iterator[Finding]:
     action = f"FILTER {rule.transport}:{rule.next_hop}"
     right = f"FILTER {filter_rules.transport_name(configuration)}:inet:{node}"
@@ -114,7 +127,11 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
         yield finding("warning", "lmtp_generic_maps", "Postfix rewrites addresses on the way to the node.")
     limit = f"{transport.name}_destination_recipient_limit"
     recipients = _number(configuration, limit)
-    if paths.has_flags_for_one(transport) and recipients != 1:
+    if not re.fullmatch("[0-9]*", configuration.value(limit)):
+        yield _finding(
+            "error", limit, "This is not a number, so Postfix's queue manager ends at the first marked mail."
+        )
+    elif paths.has_flags_for_one(transport) and recipients != 1:
         problem = f"The service {transport.name} has flags for one recipient, so it defers marked mail to several."
         yield _finding("error", transport.key, problem)
     elif 0 < recipients < FEW_RECIPIENTS:

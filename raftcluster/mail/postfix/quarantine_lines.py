@@ -17,7 +17,8 @@ from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, Hold, Route, Rule
 from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.syntax import mistakes
-from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
+from raftcluster.mail.postfix.table_text import read_entries
+from raftcluster.mail.postfix.use import RELEASE, Endpoint, Marker, to_endpoint
 
 RECIPIENTS: Final = 1000
 """This many recipients of a mail are held as one message. It is also the number that smtpd accepts by default."""
@@ -69,7 +70,7 @@ def add_lines(
     """
     entrances = paths.required_entrances(configuration)
     for mistake in (each for entrance in entrances for each in mistakes(configuration, entrance) if each.is_certain):
-        raise Refusal(f"in {mistake.setting}, {mistake.fault}", subject=mistake.setting, remedy="correct that first")
+        raise mistake.to_refusal()
     if other := other_listener(configuration, release):
         raise Refusal(
             f"the instance in {other} listens at {release}, and a node releases mail through one instance",
@@ -140,6 +141,8 @@ def _add_rule(edits: Edits, configuration: Configuration, route: Route, target: 
     edits.explain(f"Your own users' mail is held, too, if it is marked and passes {paths.names(places)}.")
     table = _rule_table(edits, configuration, target)
     edits.set(RULE, table)
+    if route.returns:
+        _withdraw_rule(edits, paths.cleanup(configuration, entrance))
     holds = []
     for service in places:
         parameters = ["header_checks"]
@@ -156,6 +159,24 @@ def _add_rule(edits: Edits, configuration: Configuration, route: Route, target: 
             Hold(rule, (entrance,), route.filters) if service == entrance else Hold(rule, (entrance, service), ())
         )
     return holds
+
+
+def _withdraw_rule(edits: Edits, cleanup: MasterService | None) -> None:
+    """Take the rule away from the entrance, which has it from the time before the site had a content filter."""
+    if cleanup is not None:
+        for name in cleanup.overrides:
+            if edits.written(f"{cleanup.key}/{name}") == f"${RULE}":
+                edits.override(cleanup, name, "")
+
+
+def _check_no_rival_rule(configuration: Configuration, cleanup: MasterService | None, parameter: str) -> None:
+    """Raise `Refusal` if the site decides about marked mail already. Only the first rule that matches a header acts."""
+    for table in split_list(configuration.value(parameter, cleanup)):
+        for key, action in read_entries(table) or ():
+            if re.search(r"(?i)x-spam(?!-(?!flag))", key) and re.match(r"(?i)reject|discard|redirect|hold", action):
+                setting = configuration.setting(parameter, cleanup)
+                problem = f"{setting} has the rule `{key} {action}`, which the quarantine's rule would overrule"
+                raise Refusal(problem, subject=setting, remedy="take that rule out, and run this again")
 
 
 def _rule_table(edits: Edits, configuration: Configuration, target: str) -> str:
@@ -192,6 +213,7 @@ def _apply_rule(
         return
 
     former = paths.cleanup(configuration, service)
+    _check_no_rival_rule(configuration, former, parameter)
 
     def setting(name: str) -> str:
         return f"{cleanup.key}/{name}" if former is not None and name in former.overrides else name
@@ -237,11 +259,11 @@ def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
 
 def _add_release_port(edits: Edits, configuration: Configuration, release: Endpoint, holds: Sequence[Hold]) -> None:
     port = paths.listener(configuration, release)
-    if port is not None and (port.command != "smtpd" or not to_endpoint(port.name).is_loopback):
+    if port is not None and not _is_for_released_mail(configuration, port):
         raise Refusal(
             f"{port.key} in master.cf listens at {release}, and is not a port for released mail alone",
             subject=port.key,
-            remedy="give the node a free port with --release",
+            remedy="give the node a free port with --release, or take that entry out if it has no other use",
         )
     edits.explain("Quarantine: released mail comes back at a port that repeats nothing and refuses nothing.")
     port = port or edits.service(f"{release} inet n - n - - smtpd")
@@ -252,6 +274,17 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
     edits.override(port, "content_filter", _missed_filter(configuration, holds))
     _override_all(edits, configuration, port, _PORT, _PORT_IF_SET)
     _add_mappings(edits, configuration, port, cleanup, holds)
+
+
+def _is_for_released_mail(configuration: Configuration, port: MasterService) -> bool:
+    """Return False for a port that may have another use, such as the one at which a filter hands mail back."""
+    address = to_endpoint(port.name)
+    has_own_cleanup = configuration.value("cleanup_service_name", port) == "release-cleanup"
+    return (
+        port.command == "smtpd"
+        and address.is_loopback
+        and (has_own_cleanup or address.port == to_endpoint(RELEASE).port)
+    )
 
 
 def _add_mappings(

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
 from raftcluster.mail.postfix import paths, policy_services
 from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS
@@ -34,7 +35,11 @@ class Mistake(NamedTuple):
     fault: str
     """What is wrong, as a clause."""
     is_certain: bool = True
-    """False for a word that a Postfix newer than these rules may know."""
+    """False if Postfix may understand it, as a version that is newer than these rules may know a word."""
+
+    def to_refusal(self) -> Refusal:
+        """Return the error with which a site is declined for this mistake."""
+        return Refusal(f"in {self.setting}, {self.fault}", subject=self.setting, remedy="correct that first")
 
 
 def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
@@ -62,6 +67,9 @@ def entry_mistakes(service: MasterService) -> Iterator[Mistake]:
     for word in words:
         if word == "-o" and "=" in next(words, ""):
             continue
+        if word == "-o":  # The daemon understands -oNAME=VALUE, but `postconf` cuts it apart when it edits the entry.
+            yield Mistake(service.key, "an option lacks the space after -o, or has one around =", is_certain=False)
+            return
         if not re.fullmatch(r"-[vDd]+|flags=.*", word):
             yield Mistake(service.key, f"`{word}` in master.cf is not an option such as -o NAME=VALUE")
             return

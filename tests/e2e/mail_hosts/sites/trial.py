@@ -217,7 +217,7 @@ class Trial:
         for _ in range(self.typing_errors):
             primary.stop()
             name = self.random.choice(["main.cf", "main.cf", "master.cf"])
-            primary.write(right | {name: _mistyped(right[name], original[name], self.random)})
+            primary.write(right | {name: _mistyped(right[name], "".join(original.values()), self.random)})
             try:
                 if check_postfix(use, primary.directory):  # This part of `check` needs no running Postfix.
                     continue
