@@ -13,6 +13,7 @@ import time
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final, Protocol
 
@@ -433,7 +434,10 @@ class Reconciler(Background):
         assert view.facts is not None
         manifest = endorsement.manifest(view, requests)
         failpoints.reach("mint.before")
-        minted = (self._sign or mint)(view.facts.cluster_id, number, requests, manifest)
+        # A busy host starves a child of low priority for many seconds. A change of the members cannot wait for that.
+        coming = view.pending
+        is_urgent = view.removing or (coming is not None and (coming.joiners or coming.excluded))
+        minted = (self._sign or partial(mint, gently=not is_urgent))(view.facts.cluster_id, number, requests, manifest)
         failpoints.reach("mint.after")
         issued = {
             node_id: [request, minted.certificates[node_id], fingerprint(minted.certificates[node_id])]
