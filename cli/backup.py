@@ -81,7 +81,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
         raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
     try:
         for piece in control().stream("backup", local=local, with_mail=with_mail):
-            click.echo(piece, nl=False)
+            output.raw(piece)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable("the node disconnected, so the backup is cut", remedy="try again") from error
     except OSError as error:

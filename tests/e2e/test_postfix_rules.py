@@ -515,3 +515,11 @@ scan unix - n n - - pipe user=nobody argv={program}
 pickup unix n - y 60 1 pickup -o content_filter={next_filter}
 {RETURN_PORT}"""
     assert f"passes {places}.\n" in Site(tmp_path, "", master).command("lines", *QUARANTINE).stdout
+
+
+@pytest.mark.parametrize("setting", ["raftcluster_hold_marked", "quarantine_destination_recipient_limit"])
+def test_a_comment_after_a_value_of_the_lines_is_an_error(setting, tmp_path):
+    site = Site(tmp_path, *SITES["spamc in a pipe"])
+    site.set_up(*QUARANTINE)
+    site.run(f"postconf -c . '{setting} = {site.value(setting)} # ours'")
+    assert {level for level, _ in site.findings(*QUARANTINE)} == {"error"}

@@ -95,8 +95,7 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
             f"Postfix {'cannot' if each.is_certain else 'may not'} take mail, because {each.fault}.",
             "Correct it, and reload Postfix.",
         )
-        for server in paths.servers(configuration)
-        for each in syntax.mistakes(configuration, server)
+        for each in syntax.all_mistakes(configuration)
         if use.policy or use.quarantine
     ]
     if use.policy is not None:

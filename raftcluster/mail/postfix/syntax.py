@@ -42,6 +42,15 @@ class Mistake(NamedTuple):
         return Refusal(f"in {self.setting}, {self.fault}", subject=self.setting, remedy="correct that first")
 
 
+def all_mistakes(configuration: Configuration) -> Iterator[Mistake]:
+    """Yield the typing errors that concern any service which takes mail."""
+    for server in paths.servers(configuration):
+        yield from mistakes(configuration, server)
+    for pickup in (each for each in configuration.services.values() if each.command == "pickup"):
+        yield from entry_mistakes(pickup)
+        yield from _cleanup_mistakes(configuration, pickup)
+
+
 def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
     """Yield the typing errors in the restrictions of an SMTP server, and in the checks of its cleanup service."""
     for name in (*LISTS, *configuration.classes(server)):
@@ -62,7 +71,7 @@ def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mi
 
 
 def entry_mistakes(service: MasterService) -> Iterator[Mistake]:
-    """Yield the first word in the entry of an smtpd, cleanup or lmtp service that is not an option."""
+    """Yield the first word in the entry of an smtpd, pickup, cleanup or lmtp service that is not an option."""
     words = iter(split_list(service.arguments.replace(",", ";")))  # Commas separate nothing in master.cf.
     for word in words:
         if word == "-o" and "=" in next(words, ""):

@@ -709,3 +709,13 @@ def test_no_cell_of_an_export_is_a_formula(
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     assert Greylist(there).records.load(path, strict=True)["joined"] == 11
     assert image(there) == image(host)
+
+
+def test_a_number_that_a_spreadsheet_has_rounded_is_named_with_its_column(host, greylist, tmp_path):
+    filled(host, greylist)
+    path = written(tmp_path, greylist, "csv")
+    lines = path.read_bytes().splitlines(True)
+    lines[2] = re.sub(rb",\d+,", b",1.79E+12,", lines[2], count=1)
+    path.write_bytes(b"".join(lines))
+    with pytest.raises(Rejected, match=r"line 3: .*'1\.79E\+12' in the column first_ms"):
+        greylist.records.load(path, strict=True)

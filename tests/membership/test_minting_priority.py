@@ -1,0 +1,25 @@
+"""A renewal is minted at low priority, which a change of the members cannot wait for on a busy host."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.membership import reconciler
+from tests.support.clusters import SECONDS, Cluster
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_only_a_plain_renewal_is_minted_gently(tmp_path, monkeypatch):
+    sign = reconciler.mint
+    gentle = {}
+
+    def mint(cluster_id, generation, *arguments, gently):
+        gentle[generation] = gently
+        return sign(cluster_id, generation, *arguments)
+
+    with Cluster(tmp_path, 2, list) as cluster:
+        monkeypatch.setattr(reconciler, "mint", mint)
+        first, second = cluster.nodes.values()
+        first.certs.rotate()
+        first.members.remove(second.name, wait_s=SECONDS)
+    assert list(gentle.values()) == [True, False]
