@@ -6,6 +6,7 @@ import pytest
 
 from raftcluster.membership import reconciler
 from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -21,5 +22,6 @@ def test_only_a_plain_renewal_is_minted_gently(tmp_path, monkeypatch):
         monkeypatch.setattr(reconciler, "mint", mint)
         first, second = cluster.nodes.values()
         first.certs.rotate()
+        eventually(lambda: gentle and first.certs.show()["pending"] is None, SECONDS)
         first.members.remove(second.name, wait_s=SECONDS)
     assert list(gentle.values()) == [True, False]

@@ -12,7 +12,7 @@ from raftcluster import native
 from raftcluster.extension import Extension, Histogram, Metric, NodeContext
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy import limits
-from raftcluster.mail.policy.member_addresses import MemberAddresses
+from raftcluster.mail.policy.member_addresses import MemberAddressWatcher
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
@@ -64,7 +64,7 @@ class PolicyExtension(Extension):
             greylist, self.settings.address, deadline=self.settings.deadline, connections=_most_connections()
         )
         server.start()
-        members = MemberAddresses(self._other_hosts, server.exempt)
+        members = MemberAddressWatcher(self._other_hosts, server.exempt)
         with closing(server), closing(members):
             self._context.host.on_apply("cluster", lambda index: members.wake())
             members.start()

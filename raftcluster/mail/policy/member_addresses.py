@@ -17,7 +17,7 @@ LOOK_UP_SECONDS: Final = 300.0
 RETRY_SECONDS: Final = 5.0
 
 
-class MemberAddresses(Background):
+class MemberAddressWatcher(Background):
     """Looks the members' hosts up on a thread of its own, and passes their addresses to `on_change`."""
 
     def __init__(self, hosts: Callable[[], Iterable[str]], on_change: Callable[[frozenset[str]], None]) -> None:

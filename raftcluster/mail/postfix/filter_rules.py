@@ -56,7 +56,7 @@ class Hold(NamedTuple):
     """The content filters that it would have passed next. The action FILTER takes their place."""
 
 
-class Route(NamedTuple):
+class MailRoute(NamedTuple):
     """The way of the mail that comes in at one entrance."""
 
     entrance: MasterService
@@ -97,7 +97,7 @@ def acting_rules(configuration: Configuration, service: MasterService, node: End
 
 def route(
     configuration: Configuration, entrance: MasterService, node: Endpoint, release: Endpoint, marked_by: Marker | None
-) -> Route:
+) -> MailRoute:
     """Work out which filters the mail from `entrance` passes, and where it is held."""
     own = paths.content_filter(configuration, entrance)
     by_table = [each for each in _acting_at(configuration, entrance) if not _is_for_node(configuration, each, node)]
@@ -130,7 +130,7 @@ def route(
                 holds.append(Hold(rule, (entrance, service), ()))
     is_all_filtered = bool(own) or any(each.matches_all for each in by_table)
     effective = [each for each in holds if not is_too_early(each)]
-    return Route(entrance, filters, is_all_filtered, returns, marker, holds, effective)
+    return MailRoute(entrance, filters, is_all_filtered, returns, marker, holds, effective)
 
 
 def applied_mappings(configuration: Configuration, services: Sequence[MasterService]) -> set[str]:

@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
-from raftcluster.mail.postfix.filter_rules import Hold, Route, Rule
+from raftcluster.mail.postfix.filter_rules import Hold, MailRoute, Rule
 from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.restrictions import LISTS, restrictions
 from raftcluster.mail.postfix.syntax import entry_mistakes
@@ -139,7 +139,7 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
         yield _finding("warning", limit, problem)
 
 
-def _why_nothing_is_held(configuration: Configuration, route: Route, rules: Sequence[Rule]) -> Finding:
+def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: Sequence[Rule]) -> Finding:
     marker = route.marker
     outcome = f"so marked mail from {route.entrance.key} is delivered"
     if not rules:

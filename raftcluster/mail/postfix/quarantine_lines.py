@@ -14,7 +14,7 @@ from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import MAPPINGS, Configuration, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
 from raftcluster.mail.postfix.edits import Edits
-from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, Hold, Route, Rule
+from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, Hold, MailRoute, Rule
 from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.syntax import mistakes
 from raftcluster.mail.postfix.table_text import read_entries
@@ -120,7 +120,7 @@ def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, t
         corrected.add(rule.table + former)
 
 
-def _add_rule(edits: Edits, configuration: Configuration, route: Route, target: str) -> list[Hold]:
+def _add_rule(edits: Edits, configuration: Configuration, route: MailRoute, target: str) -> list[Hold]:
     """Add the rule at the end of a route, and return the ways in which it will hold mail."""
     entrance = route.entrance
     is_proxied = bool(configuration.value("smtpd_proxy_filter", entrance))
@@ -230,7 +230,7 @@ def _apply_rule(
     edits.override(cleanup, variable, f"${RULE}")
 
 
-def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: Route, node: Endpoint) -> None:
+def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: MailRoute, node: Endpoint) -> None:
     """Take the entrance's rule for a milter's mark away from the services at which released mail will come back."""
     edits.explain("Quarantine: released mail passes the content filter, and must not be held again after it.")
     for service in route.returns:
