@@ -22,6 +22,6 @@ def test_only_a_plain_renewal_is_minted_gently(tmp_path, monkeypatch):
         monkeypatch.setattr(reconciler, "mint", mint)
         first, second = cluster.nodes.values()
         first.certs.rotate()
-        eventually(lambda: gentle and first.certs.show()["pending"] is None, SECONDS)
+        eventually(lambda: gentle and first.certs.show().pending is None, SECONDS)
         first.members.remove(second.name, wait_s=SECONDS)
     assert list(gentle.values()) == [True, False]
