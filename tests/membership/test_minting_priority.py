@@ -19,9 +19,11 @@ def test_only_a_plain_renewal_is_minted_gently(tmp_path, monkeypatch):
         return sign(cluster_id, generation, *arguments)
 
     with Cluster(tmp_path, 2, list) as cluster:
+        eventually(cluster.settled, SECONDS)
         monkeypatch.setattr(reconciler, "mint", mint)
         first, second = cluster.nodes.values()
-        first.certs.rotate()
-        eventually(lambda: gentle and first.certs.show().pending is None, SECONDS)
         first.members.remove(second.name, wait_s=SECONDS)
-    assert list(gentle.values()) == [True, False]
+        eventually(lambda: first.certs.show().pending is None, SECONDS)
+        assert set(gentle.values()) == {False}
+        first.certs.rotate()
+        eventually(lambda: True in gentle.values(), SECONDS)
