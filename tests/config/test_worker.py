@@ -24,7 +24,7 @@ NODE_ONLY = {
     "config": {"troubles"},
     "config.local": {"guard", "values"},
     "greylist": {"close", "preload", "troubles"},
-    "greylist.lists": {"index", "refresh", "rule", "ruling"},
+    "greylist.lists": {"index", "refresh", "rule", "ruling", "use_delimiters"},
     "greylist.records": set(),
     "lease": set(),
     "notifications": {"close"},

@@ -55,7 +55,7 @@ WITHOUT: dict[type, dict[str, str]] = {
         "troubles": INNER,
     },
     Records: {"export": ITERATED},
-    GreylistLists: dict.fromkeys(("index", "ruling", "rule", "revision", "refresh"), INNER),
+    GreylistLists: dict.fromkeys(("index", "ruling", "rule", "revision", "refresh", "use_delimiters"), INNER),
     Quarantine: {"attach": SIGNALS, "close": ENDS},
     Notifications: {"close": ENDS},
     Leases: {"close": ENDS},
