@@ -48,7 +48,7 @@ class Site:
 
     def __init__(self, folder: Path, main: str, master: str = "") -> None:
         self.folder = folder
-        # Its own queue directory shows `check` that this Postfix does not run.
+        # `check` finds no master.pid in this queue directory, and so greets no port of the machine.
         common = f"compatibility_level = 3.6\nmyhostname = mx.example.org\nqueue_directory = {folder}\n"
         (folder / "main.cf").write_text(f"{common}{main}\n")
         (folder / "master.cf").write_text(f"{_without_repeated(SERVICES, master)}{master}\n")

@@ -222,7 +222,7 @@ def _apply_rule(
     variable = f"raftcluster_{parameter}"
     tables = [each for each in split_list(edits.written(setting(parameter))) if each != f"${variable}"]
     if parameter == "header_checks" and edits.written(setting("nested_header_checks")) == "$header_checks":
-        # By default the rule would also hold a mail that only has a marked one attached.
+        # Postfix applies header_checks to attached messages, too. A marked attachment must not hold its mail.
         edits.override(cleanup, "nested_header_checks", ",".join(tables))
     edits.set(variable, "")
     if f"${variable}" not in edits.written(setting(parameter)):

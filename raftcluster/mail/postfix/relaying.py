@@ -1,7 +1,7 @@
 """Works out which mail gets how far in a list of restrictions.
 
 A list ends for a mail at the first restriction that permits or refuses it. A *barrier* refuses all mail for other
-sites. So whoever may relay is permitted before the barrier of each list that has one.
+sites. So each list with a barrier must permit a client before that barrier, or the client cannot relay.
 """
 
 from __future__ import annotations

@@ -107,7 +107,7 @@ class HandingBack(Background):
             return {}
         used = {setting.rpartition("/")[2] for setting, value in own[0].settings() if value}
         outline = {name: "set" if name in used else "" for name in _OUTLINED}
-        # By an old default these are the host's own names, which differ between equal hosts.
+        # Below compatibility level 2, relay_domains defaults to the host's own names, which differ on equal hosts.
         relayed = own[0].value("relay_domains")
         return outline | {"relay_domains": "" if relayed == own[0].value("mydestination") else relayed}
 
