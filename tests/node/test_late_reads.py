@@ -1,0 +1,29 @@
+"""A read that fails until its deadline names the obstacle, however late its last attempt is answered."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftcluster import Unavailable
+from raftcluster.consensus.runtime import Runtime
+from raftcluster.testing import Cluster
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_time_out_of_the_last_attempt_does_not_hide_the_obstacle(monkeypatch, is_async):
+    answers = [Unavailable("no leader is known")]
+
+    def answer_only_once(runtime, read, within):
+        if answers:
+            read.on_error(answers.pop())
+
+    with Cluster(1) as cluster:
+        runtime = cluster[0]._replication.runtime
+        ask = Runtime._ask
+        # The unusual age keeps the reads of the node's own threads apart from this one.
+        monkeypatch.setattr(Runtime, "_ask", lambda *given: (answer_only_once if given[2] == 77 else ask)(*given))
+        query = runtime.aquery if is_async else runtime.query
+        with pytest.raises(Unavailable, match="no leader is known"):
+            asyncio.run(query("cluster", lambda tables, now: None, consistency=77.0, deadline=3.0))
