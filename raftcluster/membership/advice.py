@@ -41,6 +41,7 @@ class MemberStanding(Enum):
     FORKED = "runs, but has another version of the data"
     FOREIGN = "runs another cluster"
     RECOVERED = "was recovered as a new cluster"
+    ORIGINAL = "still accepts changes for the original cluster"
     REMOVED = "was removed from the cluster"
     GONE = "is gone for good"
 
@@ -130,7 +131,7 @@ def next_step(situation: Situation) -> NextStep | None:
     if _knows_too_little(situation):
         return _defer(situation)
     in_order = [
-        *situation.having(MemberStanding.RECOVERED),
+        *situation.having(MemberStanding.RECOVERED, MemberStanding.ORIGINAL),
         *situation.having(MemberStanding.REMOVED, MemberStanding.MOVED, MemberStanding.FULL),
         *_silent_non_observers(situation),
         *situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN),
@@ -151,6 +152,13 @@ def step_for(situation: Situation, name: str) -> NextStep:
         case MemberStanding.RECOVERED:
             cause += f", and {me} still belongs to the old one; changes that only the old cluster has will be lost"
             return new_step(cause + _repair_first(name), me, _rejoin_with_token(situation, name))
+        case MemberStanding.ORIGINAL:
+            cause += (
+                f", so {me} accepts no changes. To keep the data of {me}, stop {name}, and let it rejoin. "
+                f"Otherwise {me} rejoins, and changes that only {me} has will be lost"
+            )
+            command = _rejoin_with_token(situation, name)
+            return new_step(cause + _repair_first(name), me, command)
         case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
@@ -216,6 +224,7 @@ def _start(situation: Situation, name: str) -> NextStep:
     # The others may have removed this host, even if one of them has gone since. Their firewalls would hide that.
     if situation.can_change_members(MemberStanding.SILENT, MemberStanding.GONE):
         me = situation.me
+        causes.append(f"{me} may have been removed, and if it rejoins, changes that {name} lacks will be lost")
         causes.append(
             f"if raftcluster status there does not list {me}, run on {me}: {_rejoin_with_token(situation, name)}"
         )
@@ -307,6 +316,8 @@ def _recover(situation: Situation) -> NextStep:
             ". But if a further host has joined the recovered cluster, follow raftcluster status there instead, "
             f"and then run on {situation.me}: {_rejoin_with_token(situation, 'MEMBER')}"
         )
+    elif survivors == [situation.me] and len(situation.standings) > 1:  # No member can show that it was put back.
+        cause += f". If the cluster has a host that {host} does not list, that host has later data: recover there"
     # `recover` would count a node that still runs, although it can never take part again.
     stops = [f"ssh {name} {STOP}" for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
     return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))

@@ -11,6 +11,10 @@ the statement accepts no changes until it has left the old cluster, or the recov
 
 If two members were recovered, each without the other, the earlier recovery gives way for as long as the later one
 answers. Both compare the same two signed times, so exactly one of them accepts changes, whatever their clocks say.
+
+A restored cluster has no old key with which to prove anything, and a host that was put back to a snapshot may not know
+the key of a recovered one. Then the new cluster gives way, for as long as the original says that it accepts changes.
+That is believed only of a host that is on the roster, or has the key of a former member.
 """
 
 from __future__ import annotations
@@ -57,6 +61,12 @@ FORMER_KEYS: Final = "former_keys"
 """This field of `recovered_from` has the id and the hexadecimal pins of each other member, by its name."""
 GIVEN_UP_DAYS: Final = 90
 """The members that were given up are expected back for this many days. No certificate is valid for longer."""
+ACCEPTS_CHANGES: Final = "accepts_changes"
+"""This field of the greeting is True if the node has links to a quorum, and does not give way to another cluster."""
+PATIENCE_SECONDS: Final = 20.0
+"""The original cluster has this long to give way by itself."""
+_PIN: Final = "pin"
+"""The inquiry adds this field to a greeting that it has received: the fingerprint of the key that the host has used."""
 RECOVERED_MEMBERS: Final = "recovered_members"
 """This field of node.json keeps what the inquiry has found, so that a restart does not make the node accept changes."""
 
@@ -151,6 +161,13 @@ class _RecoveredMember(NamedTuple):
     """True unless its operator has asked for two clusters."""
 
 
+class PrevailingHost(NamedTuple):
+    """A host that is no member, and to whose cluster this node gives way."""
+
+    standing: MemberStanding
+    address: Address
+
+
 class RecoveryInquiry(Background):
     """Asks members without a link for a recovery statement, over an unauthenticated connection.
 
@@ -186,8 +203,10 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*each) for node_id, each in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         """The members that belong to another cluster, by their ids."""
-        self.later_recoveries: dict[str, Address] = {}
-        """The hosts that this node's recovery has given up, and that run a later recovery. Any thread may read it."""
+        self.prevailing: dict[str, PrevailingHost] = {}
+        """The hosts that run a later recovery, or the original of this cluster. Any thread may read it."""
+        self._original_since: dict[str, float] = {}
+        """The monotonic time since which each host says that the original of this cluster accepts changes."""
         self._standings: dict[str, MemberStanding] = {}
         self._can_remove = False
         """True if this cluster has the quorum to remove a member."""
@@ -231,9 +250,10 @@ class RecoveryInquiry(Background):
         )
 
     def _reason_to_suspend(self) -> str:
-        members = [each.name for each in self._recovered.values() if each.has_given_up]
-        names = ", ".join(sorted([*members, *self.later_recoveries]))
-        return names and f"{self._host.name} accepts no changes, because {names} was recovered as a new cluster"
+        standings = {each.name: MemberStanding.RECOVERED for each in self._recovered.values() if each.has_given_up}
+        standings |= {name: each.standing for name, each in self.prevailing.items()}
+        reasons = " and ".join(f"{name} {standings[name].value}" for name in sorted(standings))
+        return reasons and f"{self._host.name} accepts no changes, because {reasons}"
 
     def _step(self) -> float:
         view = self._host.query("cluster", ClusterView.read)
@@ -247,13 +267,16 @@ class RecoveryInquiry(Background):
         outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
         outside |= given_up_members(self._node, view)
         self._keep({node_id: each for node_id, each in self._recovered.items() if node_id in missing})
-        self._give_way_to({name: each for name, each in self.later_recoveries.items() if name in outside})
+        self._give_way_to({name: each for name, each in self.prevailing.items() if name in outside})
+        has_quorum = True
         if missing:
             quorum = self._quorum()
+            has_quorum = quorum.has_quorum()
             away = view.away(quorum.voters)
-            self._can_remove = quorum.has_quorum() and not away
+            self._can_remove = has_quorum and not away
             for member in away:  # Its partner needs no link to accept changes, so it asks at once.
                 self._due.setdefault(member.node_id, 0.0)
+        self._links.describe({ACCEPTS_CHANGES: has_quorum and not self._reason_to_suspend()})
         now = time.monotonic()
         self._due = {key: self._due.get(key, now + self._look_s) for key in [*missing, *outside]}
         self._other_clusters = {key: text for key, text in self._other_clusters.items() if key in self._due}
@@ -295,13 +318,19 @@ class RecoveryInquiry(Background):
     def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
         """Return a text if a host that should be a member runs another cluster."""
         greeting = self._greeting(address)
-        others = {other: each for other, each in self.later_recoveries.items() if other != name}
+        others = {other: each for other, each in self.prevailing.items() if other != name}
         if greeting is not None and self._is_later_recovery(name, greeting):
-            self._give_way_to({**others, name: address})
+            self._give_way_to({**others, name: PrevailingHost(MemberStanding.RECOVERED, address)})
             return (
                 f"{name} was recovered after {self._host.name}, which accepts no changes while {name} runs. "
                 f"{_way_to_move(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
             )
+        since = self._original_since.pop(name, time.monotonic())
+        if greeting is not None and self._is_working_original(name, greeting):
+            self._original_since[name] = since
+        if name in self._original_since and time.monotonic() - since >= PATIENCE_SECONDS:
+            self._give_way_to({**others, name: PrevailingHost(MemberStanding.ORIGINAL, address)})
+            return f"{self._reason_to_suspend()}. Stop the side whose data you give up, and let it rejoin"
         self._give_way_to(others)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
@@ -329,20 +358,32 @@ class RecoveryInquiry(Background):
             return False
         return (other.decided_at, other.cluster_id) > (own["decided_at"], self._node["cluster_id"])
 
-    def _give_way_to(self, later: dict[str, Address]) -> None:
-        if later != self.later_recoveries:
-            self.later_recoveries = later
+    def _is_working_original(self, name: str, greeting: Mapping[str, Value]) -> bool:
+        """Return True if this host accepts changes for the cluster from which this one was recovered or restored."""
+        recovery = self._node.get("recovered_from", {})
+        if recovery and not recovery.get(GIVEN_UP):  # The operator has asked for two clusters.
+            return False
+        original = (recovery or self._node.get("restored_from", {})).get("cluster_id")
+        if greeting["cluster"] != original or original == self._node["cluster_id"]:
+            return False
+        _, pins = recovery.get(FORMER_KEYS, {}).get(name, ("", []))
+        return greeting.get(ACCEPTS_CHANGES) is True and (name in self._listed or greeting[_PIN] in pins)
+
+    def _give_way_to(self, prevailing: dict[str, PrevailingHost]) -> None:
+        if prevailing != self.prevailing:
+            self.prevailing = prevailing
             self._suspend(self._reason_to_suspend())
 
     def _greeting(self, address: Address) -> dict[str, Value] | None:
         """Return the greeting at an address, or None if nothing answers."""
         try:
             stream = dial_untrusted(address, origin=self._links.address[0], on_connecting=self._on_opened)
+            stream.close()
+            pin = fingerprint(stream.peer_certificate or b"").hex()
         except RaftclusterError as error:
             log.debug("%s:%s does not answer: %s", *address, error)
             return None
-        stream.close()
-        return dict(stream.greeting)
+        return {**stream.greeting, _PIN: pin}
 
     def _on_opened(self, abort: Callable[[], None]) -> None:
         self._abort = abort

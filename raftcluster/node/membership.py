@@ -22,7 +22,7 @@ from raftcluster.membership.certs import Certs
 from raftcluster.membership.destruction_recorder import DestructionRecorder
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
-from raftcluster.membership.recovery_statement import RecoveryInquiry
+from raftcluster.membership.recovery_statement import PrevailingHost, RecoveryInquiry
 from raftcluster.membership.tables import ClusterView
 from raftcluster.membership.tombstone import Archive
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
@@ -204,9 +204,13 @@ class NodeMembership:
             standings[me] = MemberStanding.MOVED
         return standings
 
-    def later_recoveries(self) -> dict[str, tuple[str, int]]:
-        """Return the addresses of the hosts to whose recovery this node's own gives way, by their names."""
-        return self._inquiry.later_recoveries
+    def prevailing(self) -> dict[str, PrevailingHost]:
+        """Return the hosts to whose cluster this node gives way, by their names."""
+        return self._inquiry.prevailing
+
+    def absent(self) -> list[str]:
+        """Return the names of the voters on the roster that are no members, and do not ask to join."""
+        return self._inviter.absent() if self._inviter else []
 
     def bury(self, tombstone: bytes, source: str = "a file") -> str:
         """Verify a tombstone, have the reconciler tear this node down, and return the id of the event."""

@@ -20,6 +20,7 @@ import raftcluster
 from raftcluster import Refusal, Rejected, Roster, Service, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter, protocol
+from raftcluster.membership import recovery_statement
 from raftcluster.membership.joining import join
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.transport.connect import dial_any_cluster
@@ -202,6 +203,33 @@ def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
     assert "mx2 should be a member, but runs another cluster" in alarm
 
 
+def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_original(hosts: Hosts, monkeypatch) -> None:
+    monkeypatch.setattr(recovery_statement, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(recovery_statement, "RETRY_SECONDS", 0)
+    del hosts.peers[2:]
+    first, second = (each.partition("=")[2] for each in hosts.peers)
+    raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=first)
+    with raftcluster.Node.open(hosts.folder / "mx1") as original:
+        original.wait_ready(60)
+        original.backup(hosts.folder / "backup")
+    raftcluster.restore(hosts.folder / "mx2", hosts.folder / "backup", node="mx2", listen=second)
+    hosts.start(1, 2)
+
+    def step() -> dict:
+        with suppress(AttributeError, Unavailable):
+            return hosts.services[2].node.status()["next_step"] or {}
+        return {}
+
+    eventually(lambda: "mx1 still accepts changes" in step().get("cause", "") and step()["command"])
+    assert "will be lost" in step()["cause"]
+    restored = hosts.services[2].node
+    with pytest.raises(Unavailable, match="mx2 accepts no changes"):
+        restored.config.set("split", 1)
+    hosts.stop(1)
+    eventually(lambda: "other-cluster" not in restored.status()["alarms"])
+    restored.config.set("alone", 1)
+
+
 def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> None:
     plain = hosts.roster(1, peers="mx1,mx2")
     assert plain.hello == {ROSTER: plain.digest("hello", "mail", "mx1,mx2")}, "release 0.2 sends the same"
@@ -277,6 +305,8 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
         )
         assert "if mx2, mx3 will not come, take that off the list" in alarm
         assert "raftcluster recover" not in alarm  # It would be refused on the only voter.
+        step = eventually(lambda: (found := node.status()["next_step"]) and found["command"] and found)
+        assert (step["host"], step["command"]) == ("mx2", "systemctl start raftcluster")
 
 
 def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(hosts: Hosts) -> None:

@@ -246,3 +246,13 @@ def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
     step = next_step(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
     assert step["command"] == "" and "Choose the data to keep" in step["cause"]
     assert "raftcluster recover" in step["if_gone"]["command"]
+
+
+def test_a_host_that_may_have_the_later_data_names_the_loss_before_it_rejoins() -> None:
+    standings = {"mx1": MemberStanding.GONE, "mx3": MemberStanding.SILENT, "mx4": MemberStanding.UP}
+    assert "that mx3 lacks will be lost" in next_step(Situation("mx4", standings, standings, standings))["cause"]
+
+
+def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
+    standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
+    assert "a host that mx3 does not list" in next_step(Situation("mx3", standings, standings, standings))["cause"]

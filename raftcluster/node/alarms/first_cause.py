@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from raftcluster.membership.advice import Situation, new_step, next_step
+from raftcluster.membership.advice import START, Situation, new_step, next_step
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.status import NextStep
 
@@ -23,10 +23,13 @@ _COMMANDS: Final = {
 """Maps an alarm to the command that comes next, once all members are up. Other alarms need a repair, or only time."""
 
 
-def first_step(situation: Situation, alarms: Sequence[ClusterAlarm], joining: Collection[str] = ()) -> NextStep:
+def first_step(
+    situation: Situation, alarms: Sequence[ClusterAlarm], joining: Collection[str] = (), absent: Collection[str] = ()
+) -> NextStep:
     """Return the next step, given at least one alarm. Missing members come first, because most commands need them.
 
-    `joining` has the names of the members that have not reported their features yet.
+    `joining` has the names of the members that have not reported their features yet. `absent` has those of the voters
+    on the roster that are no members, and do not ask to join.
     """
     if step := next_step(situation):
         return step
@@ -40,7 +43,8 @@ def first_step(situation: Situation, alarms: Sequence[ClusterAlarm], joining: Co
     subjects = {each.subject for each in alarms if each.code == alarm.code}
     if others := sorted(subjects.intersection(situation.standings) - {host}):
         cause += f"; do the same for {', '.join(others)}"
-    return new_step(cause, host, _COMMANDS.get(alarm.code, ""))
+    step = new_step(cause, host, _COMMANDS.get(alarm.code, ""))
+    return new_step(cause, min(absent), START, if_gone=step) if absent and alarm.code == "forming" else step
 
 
 def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:

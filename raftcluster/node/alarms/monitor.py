@@ -151,7 +151,7 @@ class AlarmMonitor(Background):
             return None
         sample = self._sampler.sample()
         situation = sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full)
-        return first_step(situation, alarms, sample.joining.values())
+        return first_step(situation, alarms, sample.joining.values(), sample.absent)
 
     def lately_linked(self) -> set[str]:
         """Return the ids of the peers that have had a link too recently to count as down."""
