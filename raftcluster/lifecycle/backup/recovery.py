@@ -352,7 +352,7 @@ def _decide(
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
         GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
-        FORMER_KEYS: {each.name: [each.node_id, [pin.hex() for pin in each.pins]] for each in others},
+        FORMER_KEYS: {each.name: [each.node_id, _pins_over_time(each, keystore)] for each in others},
         "decided_at": int(time.time()),
         "why": why,
     }
@@ -384,6 +384,12 @@ def _has_certificate(keystore: Keystore) -> bool:
     except RaftclusterError:
         return False
     return True
+
+
+def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
+    """Return the hexadecimal pins of a member's keys, with the earlier ones that a snapshot of its host may have."""
+    earlier = [link.content().voters.get(member.node_id) for link in keystore.chain()]
+    return sorted({pin.hex() for pin in (*member.pins, *earlier) if pin})
 
 
 def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
