@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 import zlib
 from collections.abc import Iterator
@@ -35,6 +36,9 @@ from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_clien
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
+_LOOK_AT = 1_000_000
+"""One call of `list` looks at this many triplets, so that it ends long before its time-out, and with the command."""
+_PROGRESS_SECONDS = 5.0
 _REST = 2.0  # times the duration of a page, so that the node is free for most checks
 _REST_SECONDS = 0.15  # at most, between two pages of a list
 
@@ -151,9 +155,15 @@ def list_(limit: int | None, **selection: Any) -> None:
     either its old or its new state.
     """
 
+    reported = time.monotonic()
+
     def page(after: str) -> Any:
+        nonlocal reported
+        if after and time.monotonic() > reported + _PROGRESS_SECONDS and sys.stderr.isatty():
+            progress(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
+            reported = time.monotonic()
         start = time.monotonic()
-        shown = control().greylist.records.show(after=after, **selection)
+        shown = control().greylist.records.show(after=after, look_at=_LOOK_AT, **selection)
         if shown["next"]:  # A page is work for the node, which most checks should not meet.
             time.sleep(min(_REST * (time.monotonic() - start), _REST_SECONDS))
         return shown

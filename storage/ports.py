@@ -63,17 +63,19 @@ def validated(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
     """Check the chunks of a received snapshot one by one, and yield them.
 
     Table names and types must be valid, and keys must have 1 to 511 bytes and ascend. Raises `InvalidSnapshot`
-    otherwise, and for whatever `chunks` raises. The check takes 0.2 us a row.
+    otherwise, and for whatever `chunks` raises.
     """
     last: dict[str, bytes] = {}
+    longest = limits.KEY_BYTES
     try:
         for table, rows in chunks:
             previous = last.get(check_table(table), b"")
-            clean: list[Row] = []
-            for key, value in rows:
-                if type(key) is not bytes or type(value) is not bytes or len(key) > limits.KEY_BYTES or key <= previous:
-                    raise InvalidSnapshot(f"row {len(clean)} of a chunk of {table} is out of order or cannot be stored")
-                clean.append((key, value))
+            clean = list(rows)
+            for key, value in clean:
+                if type(key) is not bytes or type(value) is not bytes or len(key) > longest or key <= previous:
+                    raise InvalidSnapshot(
+                        f"the row of {table} after {previous!r:.60} is out of order or cannot be stored"
+                    )
                 previous = key
             last[table] = previous
             yield table, clean

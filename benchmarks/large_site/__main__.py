@@ -1,6 +1,6 @@
 """Three hosts with a large greylist join, stay away and restart, while new senders arrive at all of them.
 
-    python -m benchmarks.large_site FOLDER [--triplets 11000000] [--scenarios join away restart]
+    python -m benchmarks.large_site FOLDER [--triplets 11000000] [--scenarios join jobs away restart]
 
 FOLDER keeps the filled data directory for later runs, which work on a copy. The scenario `join` forms the site anew.
 Without it, the run goes on with the site that the last run has left.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import shutil
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -17,11 +18,19 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.large_site.filling import filled
-from benchmarks.large_site.hosts import Host
+from benchmarks.large_site.hosts import COMMAND, Host
 from benchmarks.large_site.traffic import Traffic
 from tests.support.helpers import eventually
 
-SCENARIOS: Final = ("join", "away", "restart")
+SCENARIOS: Final = ("join", "jobs", "away", "restart")
+JOBS: Final = (
+    "greylist list --recipient u77@example.org",
+    "greylist forget --recipient u78@example.org",
+    "greylist export FILE",
+    "backup FILE",
+    "verify",
+)
+"""These commands work on the whole table."""
 AFTERMATH_SECONDS: Final = 5.0
 """A scenario is watched for this long after its last step."""
 
@@ -67,6 +76,17 @@ class Site:
             time.sleep(seconds)
             self.start(host)
 
+    def run_job(self, job: str, rate: float) -> None:
+        """Run one of `JOBS` at the first host."""
+        host = self.hosts[0]
+        file = host.path.with_name("written")
+        words = [str(file) if word == "FILE" else word for word in job.split()]
+        with self._measured(job, rate):
+            began = time.monotonic()
+            done = subprocess.run([COMMAND, "-C", host.path, *words], stdout=subprocess.DEVNULL, check=False)
+            print(f"  exit code {done.returncode} after {time.monotonic() - began:.1f} s")
+        file.unlink(missing_ok=True)
+
     def restart(self, rate: float) -> None:
         """Restart each host as soon as the one before it says OK."""
         with self._measured("all hosts restart in turn", rate):
@@ -82,6 +102,7 @@ class Site:
         began = time.monotonic()
         decided = traffic.decided.total()
         copies = sum(host.count_copies() for host in self.hosts)
+        sizes = {host: host.data_bytes() for host in self.hosts}
         for host in self.hosts:
             host.peak_bytes = 0
         try:
@@ -94,6 +115,10 @@ class Site:
             print(f"  copies of the tables: {sum(host.count_copies() for host in self.hosts) - copies}")
             print(f"  checks decided: {(traffic.decided.total() - decided) / (time.monotonic() - began):.0f} a second")
             print(f"  new senders that passed: {len(passes)}, of which {despite_ok} at a host that said OK")
+            growth = [
+                f"{host.name} {size / 1e9:.2f} to {host.data_bytes() / 1e9:.2f} GB" for host, size in sizes.items()
+            ]
+            print(f"  data files: {', '.join(growth)}")
             print(f"  peak of own memory: {', '.join(peaks)}", flush=True)
 
 
@@ -126,6 +151,8 @@ def main() -> None:
         if "join" in wanted.scenarios:
             site.join(second, wanted.rate)
             site.join(third, wanted.peak_rate)
+        for job in JOBS if "jobs" in wanted.scenarios else ():
+            site.run_job(job, wanted.rate)
         if "away" in wanted.scenarios:
             site.stay_away(first, wanted.away, wanted.rate)
         if "restart" in wanted.scenarios:

@@ -80,6 +80,10 @@ class Host:
             with path.open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
+    def data_bytes(self) -> int:
+        """Return the size of the file that has its tables, or 0 if there is none yet."""
+        return sum(each.stat().st_size for each in self.path.glob("tables/data.mdb"))
+
     def count_copies(self) -> int:
         """Return the number of whole copies of the tables that it has sent."""
         return self.log.read_text().count("rows as of entry")

@@ -56,6 +56,7 @@ RELEASES: Final = (
         minor=3,
         calls=["members.confirm_clock"],
         arguments={
+            "greylist.records.show": ["look_at"],
             "members.remove": ["force"],
             "members.replace": ["force"],
             "objects.read": ["caller"],
@@ -66,7 +67,7 @@ RELEASES: Final = (
 MINOR: Final = RELEASES[-1].minor
 
 RESTART_NODE: Final = "restart the node: it runs an older version than this process"
-_DISPENSABLE: Final = ("author", "caller", "force")
+_DISPENSABLE: Final = ("author", "caller", "force", "look_at")
 """A node that lacks one of these arguments does what was asked without it."""
 
 

@@ -24,7 +24,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import BinaryIO
 
-from raftcluster.codec import pack, unpack, unpack_rows
+from raftcluster.codec import pack, unpack_rows, unpack_tuples
 from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.recovery import Anchor
@@ -199,7 +199,7 @@ def unpack_chunk(data: bytes) -> Chunk:
     """
     if len(data) > limits.FRAME_BYTES:  # Such a block has few rows, and one of them is large.
         return unpack_rows(data, most=limits.SNAPSHOT_CHUNK_BYTES)
-    match unpack(data):
-        case [str(table), [*rows]] if all(type(row) is list and len(row) == 2 for row in rows):
-            return table, [(key, value) for key, value in rows]
+    match unpack_tuples(data):
+        case [str(table), [*rows]] if {*map(type, rows)} <= {tuple} and {*map(len, rows)} <= {2}:
+            return table, rows
     raise FrameError("a block that holds no rows", subject="snapshot")

@@ -32,6 +32,8 @@ from raftcluster.mail.greylist.machine.tombstones import read_tombstone
 from raftcluster.mail.greylist.record_file import Format, exported, loaded
 
 LOOK_ROWS: Final = 250  # per read, which holds up checks for about a millisecond
+HINTED_ROWS: Final = 2_000
+"""One read looks at this many rows if a selection can pass over most of them without decoding them."""
 PAGE_BYTES: Final = 1 * limits.MIB  # of packed records in a page
 SWEEP_SECONDS: Final = 60.0  # the default deadline of `forget`: 1 M records take some seconds
 
@@ -52,6 +54,7 @@ class Records:
         after: str = "",
         limit: int = limits.SCAN_ROWS,
         consistency: Consistency = "local",
+        look_at: int = 0,
         **named: str | None,
     ) -> dict[str, Value]:
         """Return one page of the records that have not expired, in the order of their keys, which are hashes.
@@ -60,6 +63,8 @@ class Records:
             after: The `next` of the previous page. It is empty for the first page.
             limit: The greatest number of records on the page, from 1 to 1,000.
             consistency: How current the records must be.
+            look_at: End the page after a look at about this many records, even if it is not full or is empty. That
+                keeps each call short in a large greylist. By default the call goes on until the page is full.
             **named: Patterns, all of which a record must match: `client` (an address or a network), `sender`,
                 `sender_domain`, `recipient` and `recipient_domain`. Without any, all records are shown.
 
@@ -76,11 +81,16 @@ class Records:
         limit = int(limit)
         selection = _Spellings(named) if any(named.values()) else None
         found: list[dict[str, Value]] = []
+        look_at = to_count(look_at, "look_at")
+        looked_at = 0
         while True:
+            looked_at += _rows_of_a_read(selection)
             page = self.page(after=after, limit=limit - len(found), consistency=consistency, selection=selection)
             found += [record_file.shown(key, row) for key, row in page["rows"]]
             after = page["next"]
-            if not after or len(found) == limit:
+            if selection is not None and len(page["rows"]) > LOOK_ROWS // 2:
+                selection.hint = b""  # Too many records match, so most rows of a long read would be read in vain.
+            if not after or len(found) == limit or 0 < look_at <= looked_at:
                 return {"records": found, "next": after}
 
     ashow = twin(show)
@@ -101,12 +111,14 @@ class Records:
             start = bytes.fromhex(after) + b"\0" if after else b""
         except ValueError:
             raise Rejected(f"{after!r:.40} is no place in the records", subject="after") from None
+        most = _rows_of_a_read(selection)
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
             found: list[list[bytes]] = []
             size = 0
-            rows = tables.scan(RECORDS, start, limit=LOOK_ROWS)
-            for key, row in rows:
+            rows = tables.scan(RECORDS, start, limit=most)
+            candidates = rows if selection is None else selection.candidates(rows)
+            for number, (key, row) in enumerate(candidates, 1):
                 _, _, expires, _, nodes = HEAD.unpack_from(row)
                 if now < expires and (
                     selection is None or selection.matches(key, row[HEAD.size + nodes * NODE.size :])
@@ -115,7 +127,9 @@ class Records:
                     size += len(row)
                     if len(found) >= limit or size >= PAGE_BYTES:
                         return {"rows": found, "next": key.hex()}
-            return {"rows": found, "next": rows[-1][0].hex() if len(rows) == LOOK_ROWS else ""}
+                if number == LOOK_ROWS:
+                    return {"rows": found, "next": key.hex()}
+            return {"rows": found, "next": rows[-1][0].hex() if len(rows) == most else ""}
 
         return self._host.query(NAME, read, consistency=consistency)
 
@@ -265,9 +279,15 @@ class _Spellings(Selection):
     def __init__(self, named: dict[str, str | None]) -> None:
         self._all = [_selection(each) for each in _spellings(named)]
         super().__init__(self._all[0].named)
+        hints = dict.fromkeys(each.hint for each in self._all)
+        self.hint = b"|".join(hints) if all(hints) else b""
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         return any(each.matches(key, packed) for each in self._all)
+
+
+def _rows_of_a_read(selection: Selection | None) -> int:
+    return HINTED_ROWS if selection is not None and selection.hint else LOOK_ROWS
 
 
 def _spellings(named: dict[str, str | None]) -> list[dict[str, str | None]]:

@@ -19,6 +19,7 @@ from raftcluster.internal import limits
 from raftcluster.mail.greylist import record_file, records_api
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.lists.rules import without_extension
 from raftcluster.mail.greylist.machine import tombstones
 from raftcluster.mail.greylist.machine.check import command as check_command
 from raftcluster.mail.greylist.machine.clients import CLIENTS, read_client
@@ -719,3 +720,32 @@ def test_a_number_that_a_spreadsheet_has_rounded_is_named_with_its_column(host, 
     path.write_bytes(b"".join(lines))
     with pytest.raises(Rejected, match=r"line 3: .*'1\.79E\+12' in the column first_ms"):
         greylist.records.load(path, strict=True)
+
+
+PIECES = st.sampled_from([b"a", b"b.c", b"+", b"@", b".", b"(", b"\xff", "\ufffd".encode(), "ü".encode()])
+ADDRESSES = st.lists(PIECES, min_size=1, max_size=6).map(b"".join)
+
+
+@given(ADDRESSES, ADDRESSES)
+def test_the_look_at_a_rows_bytes_loses_no_record_that_is_selected(sender, recipient):
+    """`forget` looks so, too, and must forget the same records as a node that decodes every row."""
+    packed = Triplet(b"192.0.2.0/24", sender, recipient).pack()
+    rows = [(b"key", packed)]
+    for kind, address in (("sender", sender), ("recipient", recipient)):
+        for text in (each.decode(errors="replace") for each in (address, without_extension(address))):
+            for named in ({kind: text}, *({f"{kind}-domain": text[at:]} for at in range(len(text)))):
+                selection = Selection(named, stored=True)
+                assert not selection.matches(b"key", packed) or selection.candidates(rows) == rows
+
+
+def test_pages_that_end_after_a_short_look_have_the_same_records(host, greylist, monkeypatch):
+    filled(host, greylist)
+    domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
+    whole = greylist.records.show(recipient_domain=domain)["records"]
+    monkeypatch.setattr(records_api, "LOOK_ROWS", 3)
+    monkeypatch.setattr(records_api, "HINTED_ROWS", 7)
+    pages = [greylist.records.show(recipient_domain=domain, look_at=10)]
+    while pages[-1]["next"]:
+        pages.append(greylist.records.show(after=pages[-1]["next"], recipient_domain=domain, look_at=10))
+    assert len(pages) > 2
+    assert [each for page in pages for each in page["records"]] == whole != []

@@ -6,7 +6,10 @@ must match all of them. In commands and rows it is a mapping kind -> pattern in 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from itertools import compress
+from operator import itemgetter
 from typing import Final
 
 from raftcluster.codec import Value
@@ -25,6 +28,9 @@ class Selection:
 
     With `stored` the patterns come from a row, and may be in the normal form of the version that wrote it.
     """
+
+    hint = b""
+    """A regular expression that occurs in the row of every selected record. It is empty if none is known."""
 
     def __init__(self, named: Value, *, stored: bool = False, gate: FeatureGate = OPEN) -> None:
         kinds = gate.visible("greylist selection", KINDS)
@@ -47,6 +53,13 @@ class Selection:
         self._network = rules.network_bits(self.named[rules.CLIENT]) if rules.CLIENT in self.named else None
         self._sender, self._recipient = self._bytes(rules.SENDER), self._bytes(rules.RECIPIENT)
         self._domains = (self.named.get(rules.SENDER_DOMAIN), self.named.get(rules.RECIPIENT_DOMAIN))
+        self.hint = self._find_hint()
+
+    def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Return the rows that may be selected, by a look at their bytes. That is far quicker than `matches`."""
+        if not self.hint:
+            return rows
+        return list(compress(rows, map(re.compile(self.hint).search, map(itemgetter(1), rows))))
 
     @property
     def clients_only(self) -> bool:
@@ -91,6 +104,14 @@ class Selection:
         return " ".join(
             f"{kind} {each.hex() if isinstance(each, bytes) else each}" for kind, each in self.named.items()
         )
+
+    def _find_hint(self) -> bytes:
+        if self._sender:
+            return re.escape(self._sender)
+        if self._recipient and b"@" in self._recipient:
+            return re.escape(self._recipient.rpartition(b"@")[0]) + b"[+@]"
+        # Other signs than ASCII may stand for bytes that are not UTF-8.
+        return next((re.escape(each.encode()) for each in self._domains if type(each) is str and each.isascii()), b"")
 
     def _bytes(self, kind: str) -> bytes | None:
         pattern = self.named.get(kind)

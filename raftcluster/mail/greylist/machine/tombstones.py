@@ -97,7 +97,7 @@ def sweep(tables: Tables, time: int, budget: int) -> None:
     table, start = stone.place
     rows = tables.scan(table, start, limit=budget)
     forgotten = 0
-    for at, value in rows:
+    for at, value in stone.selection.candidates(rows) if table == RECORDS else rows:
         if table == RECORDS:
             first, _, expires, _, nodes = HEAD.unpack_from(value)
             triplet = value[HEAD.size + nodes * NODE.size :]
