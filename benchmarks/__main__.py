@@ -61,11 +61,10 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    if options.write and (options.cases or options.seconds or not python or os.geteuid() != 0):
-        parser.error("--write publishes a whole run: run it as root with --baseline, and without cases or --seconds")
+    if options.write and (options.cases or options.seconds or os.geteuid() != 0):
+        parser.error("--write publishes a whole run: run it as root, and without cases or --seconds")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
-    if not python and any(case.name.startswith(cases.BASE) for case in chosen):
-        print("Without --baseline the cases base-* and their targets are left out.")
+    if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
     if os.geteuid() != 0 and any(case.name == "writes" for case in chosen):
         print("The case writes is left out, because only root can make its loop devices.")

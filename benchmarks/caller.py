@@ -178,7 +178,8 @@ def invite(invitation: Callable[[str], object], name: str) -> str:
 def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     directory, listen, first, token, name_server = json.loads(sys.stdin.readline())
-    create(directory, listen, first, token)
+    if not Path(directory).exists():
+        create(directory, listen, first, token)
     malloc = importlib.import_module("raftcluster.heap")  # Every release has this name for it.
     malloc.lean()  # As in `serve`; earlier releases lack the argument `dedicated`.
     with malloc.rare_collections(), Service(directory, policy=None, nameservers=name_server or "none") as service:

@@ -1,7 +1,6 @@
 """The cases that are measured, and the ratios between them with their targets.
 
-A case whose name begins with `base-` runs the code of another checkout, the baseline. It has no line of its own in the
-table, where only the ratios to it appear.
+A case whose name begins with `base-` runs the code of another checkout, the baseline. Such cases are not published.
 """
 
 from __future__ import annotations
@@ -12,10 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import writes
+from benchmarks.aged import Age
 from benchmarks.objects.peers import TUNINGS, OurObjects, PySyncObj
 from benchmarks.peers import etcd, valkey
 from benchmarks.peers.hashicorp import Hashicorp
-from benchmarks.peers.ours import Embedded, Failover, Served
+from benchmarks.peers.ours import AgedEmbedded, AgedServed, Embedded, Failover, Served
 from benchmarks.peers.postgres import Postgres
 from benchmarks.peers.postgrey import Postgrey
 from benchmarks.peers.redis import Redis
@@ -25,6 +25,9 @@ BASE: Final = "base-"
 LONG_SECONDS: Final = 20
 """The headline cases, and all that are compared with them, are measured for this long in each round."""
 SHORT_SECONDS: Final = 5
+MILLION: Final = 1_000_000
+STEADY_SECONDS: Final = 60
+"""Records expire minute by minute. So a steady state is measured for a whole minute, in the first round only."""
 MAJORITY: Final = "2 of 3 disks"
 ONE_DISK: Final = "1 of 3 disks"
 NO_DISK: Final = "no disk"
@@ -37,6 +40,7 @@ HEADINGS: Final = {
     "conditions": "Other loads, a fault, and the disk",
 }
 """These groups of cases are published, each under its heading."""
+_WITH_TWIN: Final = ("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads")
 
 
 def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
@@ -50,7 +54,7 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
         "batches": _batches(),
         "stores": _stores(),
         "objects": _objects(),
-        "conditions": _conditions(baseline),
+        "conditions": _conditions(),
         "unpublished": _unpublished(baseline),
     }
 
@@ -73,10 +77,23 @@ def _submit(in_flight: int) -> Case:
     return _short(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
 
 
+def _steady(name: str, label: str, in_flight: int, layout: Layout, age: Age) -> Case:
+    """Return a case with full tables, in which about as many keys expire as arrive."""
+    millions = age.triplets // MILLION
+    label = f"**{label}, steady at {millions} million triplets**"
+    layouts = [partial(layout, age=age)]
+    return Case(f"{name}-{millions}m", label, in_flight, layouts, STEADY_SECONDS, MAJORITY, is_repeated=False)
+
+
 def _postfix() -> list[Case]:
     return [
         _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
         _long("serve", "**`serve`, as installed**", 64, Served),
+        _steady("serve", "`serve`", 64, AgedServed, Age(MILLION, expiring=2_000, warm_up=30)),
+        _steady("serve", "`serve`", 64, AgedServed, Age(11 * MILLION, expiring=2_000, warm_up=120)),
+        _long(
+            "postgrey-1m", "postgrey with 1 million triplets", 64, partial(Postgrey, triplets=MILLION), stored=NO_DISK
+        ),
         _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
         _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
     ]
@@ -87,6 +104,8 @@ def _batches() -> list[Case]:
     return [
         _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
         _long("many", "**`check_many`, no DNS or mail log**", 4096, many),
+        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(MILLION, expiring=10_000, warm_up=20)),
+        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(11 * MILLION, expiring=8_000, warm_up=60)),
         _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
     ]
 
@@ -117,23 +136,21 @@ def _objects() -> list[Case]:
     ]
 
 
-def _conditions(baseline: Path | None) -> list[Case]:
+def _conditions() -> list[Case]:
     random = _short("serve-random", "`serve`, arrivals at random times", 64, partial(Served, rate=1000))
+    after_days_off = partial(AgedServed, age=Age(11 * MILLION, expiring=1000 * MILLION, warm_up=1), rate=1000)
+    backlog = _long("serve-backlog", "the same, when 2 of 11 million triplets have expired", 64, after_days_off)
     delay = _short("serve-delay", "`serve`, 1 ms between the nodes", 64, partial(Served, delay_ms=1))
     single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
     reads = _short("reads", "local reads of a `Dict`'s row", 1, partial(OurObjects, work="reads"), stored="")
     failover = _short("failover", "`serve`, the leader is killed", 64, Failover)
     return [
         random,
-        _twin(random, baseline),
+        replace(backlog, is_repeated=False),
         delay,
-        _twin(delay, baseline),
         _submit(1),
-        _twin(_submit(1), baseline, "1"),
         single,
-        _twin(single, baseline),
         reads,
-        _twin(reads, baseline),
         replace(failover, figure="pause_seconds"),
         Case(
             "writes",
@@ -150,9 +167,10 @@ def _conditions(baseline: Path | None) -> list[Case]:
 
 def _unpublished(baseline: Path | None) -> list[Case]:
     """Return the cases that only serve to compare a change with the checkout before it."""
-    ours = {case.name: case for case in (*_postfix(), *_batches(), *_objects())}
+    ours = {case.name: case for case in (*_postfix(), *_batches(), *_objects(), *_conditions())}
     return [
-        *(_twin(ours[name], baseline) for name in ("serve", "many", "counter", "dict")),
+        *(_twin(ours[name], baseline) for name in _WITH_TWIN),
+        _twin(_submit(1), baseline, "1"),
         _twin(_submit(256), baseline, "256"),
         _submit(1024),
         _twin(_submit(1024), baseline, "1024"),
@@ -180,24 +198,26 @@ class Ratio:
 RATIOS: Final = (
     Ratio("serve", "postgrey", reach=3.5, aim=5),
     Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
+    Ratio("serve-11m", "serve", reach=0.75, aim=0.9),
     Ratio("counter", "pysyncobj-counter", reach=1, aim=1.5),
     Ratio("dict", "pysyncobj-dict", reach=0.75, aim=1.5),
     Ratio("counter-bulk", "pysyncobj-counter-bulk", reach=4, aim=8),
     Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
-    Ratio("reads", "base-reads", reach=5),
     Ratio("many", "hashicorp", reach=0.65, aim=1),
-    Ratio("submit-1", "base-1", reach=1, aim=1.6),
-    Ratio("counter-1", "base-counter-1", reach=1, aim=1.6),
     Ratio("writes", "", reach=3, aim=1, figure="daily_gb"),
-    Ratio("serve-delay", "base-serve-delay", reach=1),
-    Ratio("serve-random", "base-serve-random", reach=1, figure="p50_ms"),
-    Ratio("serve-random", "base-serve-random", reach=1, figure="p99_ms"),
     # The others have no target.
+    Ratio("serve-1m", "serve"),
+    Ratio("serve-1m", "postgrey-1m"),
+    Ratio("many-11m", "many"),
+    Ratio("many-1m", "many"),
     Ratio("serve-five", "serve"),
     Ratio("serve-plain", "serve"),
     Ratio("many-defaults", "hashicorp"),
     *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
-    *(Ratio(name, BASE + name) for name in ("serve", "many", "counter", "dict")),
+    *(Ratio(name, BASE + name) for name in _WITH_TWIN),
+    Ratio("serve-random", "base-serve-random", figure="p50_ms"),
+    Ratio("serve-random", "base-serve-random", figure="p99_ms"),
+    Ratio("submit-1", "base-1"),
     Ratio("submit-256", "base-256"),
     Ratio("submit-1024", "base-1024"),
 )

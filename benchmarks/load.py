@@ -66,6 +66,10 @@ class Sample:
     """The longest time in which a connection of the load client got no decided answer."""
     daily_gb: float = 0.0
     """What one node writes to its disk, scaled to a day."""
+    arrived: int = 0
+    """The keys that were added to aged tables."""
+    expired: int = 0
+    """The keys that were removed from aged tables."""
     warning: str = ""
     """The reason for which this sample must not be published."""
 
@@ -76,7 +80,7 @@ class Sample:
 
 
 class Peer(Protocol):
-    """A system under test. It is started empty for one measurement."""
+    """A system under test. It is started for one measurement."""
 
     def start(self) -> None:
         """Return when it can answer."""

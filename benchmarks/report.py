@@ -114,6 +114,8 @@ def _line(name: str, results: Results) -> str:
             _rounded(row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)),
         ]
         findings = [*_ratios(name, results)]
+        if turnovers := [each.expired / each.arrived for each in row.samples if each.arrived]:
+            findings.append(f"{_spread(turnovers)} expired for each new one")
     elif row.figure == "pause_seconds":
         findings = [f"a pause of {_spread(row.values(row.figure))} s"]
     else:

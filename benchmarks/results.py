@@ -20,7 +20,7 @@ from benchmarks import interpreter
 from benchmarks.load import Sample
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-RELEASES: Final = {"920e69e": "0.1", "09acf42": "0.2"}
+RELEASES: Final = {"920e69e": "0.1", "09acf42": "0.2", "accac3a": "0.3"}
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096
 
@@ -44,8 +44,9 @@ class Row:
         return statistics.median([figure(sample) for sample in self.samples if sample.checks] or [math.nan])
 
     def ratios(self, rival: Row, figure: str) -> list[float]:
-        """One for each round that both have had. A rival's round without answers gives none."""
-        pairs = zip(self.values(figure), rival.values(figure), strict=False)
+        """One for each round of the rival that had answers. A single sample is compared with all those rounds."""
+        own = self.values(figure)
+        pairs = zip(own * len(rival.samples) if len(own) == 1 else own, rival.values(figure), strict=False)
         return [ours / theirs for ours, theirs in pairs if 0 < theirs < math.inf] or [math.nan]
 
     @property

@@ -1,4 +1,4 @@
-"""The order of measurements: in each round every case is started empty, measured and stopped.
+"""The order of measurements: in each round every case is started, measured and stopped.
 
 Only one system runs at a time, because its background work would be charged to a rival. Every other round is in reverse
 order, so that a drift of the machine favours no system.
@@ -38,7 +38,7 @@ class Case:
     figure: str = "rate"
     """The table shows this attribute of its samples."""
     is_repeated: bool = True
-    """A case that counts, and takes no times, is measured in the first round only."""
+    """A case that counts, or takes minutes, is measured in the first round only."""
 
 
 def measure(cases: Sequence[Case], rounds: int, window: Window, directory: Path) -> Iterator[tuple[Case, Sample]]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -26,12 +27,13 @@ SCENARIOS: Final = ("join", "jobs", "away", "restart")
 JOBS: Final = (
     "greylist list --recipient u77@example.org",
     "greylist forget --recipient u78@example.org",
-    "greylist export FILE",
-    "backup FILE",
+    "greylist export EXPORT",
+    "backup BACKUP",
+    "restore BACKUP --node mx1 --listen 127.0.0.1:9777",
     "verify",
 )
-"""These commands work on the whole table."""
-AFTERMATH_SECONDS: Final = 5.0
+"""These commands work on the whole table. A word in capitals stands for a file."""
+AFTERMATH_SECONDS: Final = 3.0
 """A scenario is watched for this long after its last step."""
 
 
@@ -76,16 +78,21 @@ class Site:
             time.sleep(seconds)
             self.start(host)
 
-    def run_job(self, job: str, rate: float) -> None:
-        """Run one of `JOBS` at the first host."""
-        host = self.hosts[0]
-        file = host.path.with_name("written")
-        words = [str(file) if word == "FILE" else word for word in job.split()]
+    def run_job(self, job: str, scratch: Path, rate: float) -> None:
+        """Run one of `JOBS` at the first host. Its files go to the folder `scratch`."""
+        words = [str(scratch / word) if word.isupper() else word for word in job.split()]
+        directory = scratch / "restored" if words[0] == "restore" else self.hosts[0].path
         with self._measured(job, rate):
             began = time.monotonic()
-            done = subprocess.run([COMMAND, "-C", host.path, *words], stdout=subprocess.DEVNULL, check=False)
+            done = subprocess.run([COMMAND, "-C", directory, *words], stdout=subprocess.DEVNULL, check=False)
             print(f"  exit code {done.returncode} after {time.monotonic() - began:.1f} s")
-        file.unlink(missing_ok=True)
+
+    def search_at_desk(self, rate: float) -> None:
+        """Search all waiting mail for one address, as the page of the help desk does."""
+        with self._measured("the help desk searches", rate):
+            began = time.monotonic()
+            found = self.hosts[0].search_at_desk("u79@example.org")
+            print(f"  {found} mails after {time.monotonic() - began:.1f} s")
 
     def restart(self, rate: float) -> None:
         """Restart each host as soon as the one before it says OK."""
@@ -151,8 +158,11 @@ def main() -> None:
         if "join" in wanted.scenarios:
             site.join(second, wanted.rate)
             site.join(third, wanted.peak_rate)
-        for job in JOBS if "jobs" in wanted.scenarios else ():
-            site.run_job(job, wanted.rate)
+        if "jobs" in wanted.scenarios:
+            with tempfile.TemporaryDirectory(dir=folder) as scratch:
+                for job in JOBS:
+                    site.run_job(job, Path(scratch), wanted.rate)
+            site.search_at_desk(wanted.rate)
         if "away" in wanted.scenarios:
             site.stay_away(first, wanted.away, wanted.rate)
         if "restart" in wanted.scenarios:

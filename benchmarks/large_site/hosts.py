@@ -20,6 +20,7 @@ from raftcluster.assembly.client import Client
 from raftcluster.errors import RaftclusterError
 from tests.support.children import Child
 from tests.support.helpers import free_ports
+from tests.support.web_client import WebClient
 
 COMMAND: Final = str(Path(sys.executable).parent / "raftcluster")
 SAMPLE_SECONDS: Final = 0.25
@@ -66,7 +67,7 @@ class Host:
     def start(self) -> None:
         """Start the process, without waiting for it."""
         arguments = [COMMAND, "-C", str(self.path), "serve", "--policy", f"inet:127.0.0.1:{self.policy_port}"]
-        self.child = Child(self.name, arguments, self.log)
+        self.child = Child(self.name, [*arguments, "--web", "127.0.0.1:0"], self.log)
 
     def stop(self) -> None:
         """Stop the process, if it runs."""
@@ -79,6 +80,14 @@ class Host:
         for path in filter(Path.is_file, self.path.rglob("*")):
             with path.open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def search_at_desk(self, address: str) -> int:
+        """Return the number of waiting mails with this address that the help desk finds."""
+        web = WebClient(self.path)
+        parts = [web.desk("waiting", address=address)]
+        while parts[-1]["next"]:
+            parts.append(web.desk("waiting", address=address, after=parts[-1]["next"]))
+        return sum(len(part["mails"]) for part in parts)
 
     def data_bytes(self) -> int:
         """Return the size of the file that has its tables, or 0 if there is none yet."""

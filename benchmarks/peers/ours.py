@@ -10,12 +10,14 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import raftcluster
 from benchmarks import caller, creation, mail
+from benchmarks.aged import Age
 from benchmarks.load import Sample, Window, allocated_bytes
 from benchmarks.peers import client
 from benchmarks.peers.nodes import NAMES, NODES, START_SECONDS, Nodes, Servers
@@ -65,6 +67,29 @@ def _complete(sample: Sample, directory: Path, extension: str) -> Sample:
     return sample
 
 
+def _age(servers: Servers, age: Age) -> None:
+    """Stop the nodes, and give them aged tables."""
+    directories = [servers.directory / child.name for child in servers.children]
+    for child in servers.children:
+        eventually(partial(_checkpoint, servers.directory / child.name), START_SECONDS, "the state is in the tables")
+    while servers.children:
+        servers.children.pop().kill()
+    age.put_into(directories)
+
+
+def _checkpoint(directory: Path) -> bool:
+    """Have a node write its state to its tables, as it does for a backup. Return False if it cannot do so yet."""
+    with suppress(RaftclusterError):
+        return bool(list(Client(directory / "control.sock").stream("backup")))
+    return False
+
+
+def _with_turnover(sample: Sample, servers: Servers, age: Age) -> Sample:
+    servers.stop()
+    sample.arrived, sample.expired = age.turnover(servers.directory / NAMES[0])
+    return sample
+
+
 class Served(Servers):
     """`raftcluster serve` with its defaults, asked at all nodes over Postfix's policy protocol.
 
@@ -94,8 +119,7 @@ class Served(Servers):
         self._delay_ms = delay_ms
 
     def start(self) -> None:
-        program = Path(self._python or sys.executable).with_name("raftcluster")
-        name_server = _start_name_server(self)
+        self._name_server_address = _start_name_server(self)
         addresses = _addresses(len(self._names))
         advertised = _start_relay(self, addresses, self._delay_ms) if self._delay_ms else addresses
         self.policy_addresses = _addresses(len(self._names))
@@ -110,12 +134,19 @@ class Served(Servers):
                 token=token,
                 advertise=advertise,
             )
-            options = ["--policy", f"inet:{policy}", "--nameserver", name_server]
-            environment = _environment(extension=self._has_extension)
-            self.spawn(name, [program, "-C", self.directory / name, "serve", *options], env=environment)
+            self._serve(name, policy)
+        self._wait_until_ready()
+        self._client(NAMES[0]).greylist.configure(caller.SETTINGS)
+
+    def _serve(self, name: str, policy: str) -> None:
+        program = Path(self._python or sys.executable).with_name("raftcluster")
+        options = ["--policy", f"inet:{policy}", "--nameserver", self._name_server_address]
+        environment = _environment(extension=self._has_extension)
+        self.spawn(name, [program, "-C", self.directory / name, "serve", *options], env=environment)
+
+    def _wait_until_ready(self) -> None:
         for child in self.children:
             eventually(partial(self._is_ready, child), START_SECONDS, "all nodes vote and know the leader")
-        self._client(NAMES[0]).greylist.configure(caller.SETTINGS)
 
     def _create(self, **arguments: Any) -> None:
         """Make a node's directory with the code that will run it, because an earlier release may lack our features."""
@@ -149,6 +180,24 @@ class Served(Servers):
             window, "policy", self.policy_addresses, self, "-rate", str(self._rate), "-seed", str(window.seed)
         )
         return _complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
+
+
+class AgedServed(Served):
+    """`serve` with full tables."""
+
+    def __init__(self, directory: Path, age: Age, rate: float = 0) -> None:
+        super().__init__(directory, rate=rate)
+        self._age = age
+
+    def start(self) -> None:
+        super().start()
+        _age(self, self._age)
+        for name, policy in zip(self._names, self.policy_addresses, strict=True):
+            self._serve(name, policy)
+        self._wait_until_ready()
+
+    def measure(self, window: Window) -> Sample:
+        return _with_turnover(super().measure(replace(window, warm_up=self._age.warm_up)), self, self._age)
 
 
 class Failover(Served):
@@ -193,9 +242,7 @@ class Embedded(Nodes):
     def form_cluster(self) -> None:
         # The nodes see this folder and nothing else of the checkout, so that each Python imports its own raftcluster.
         (self.directory / "benchmarks").symlink_to(client.SOURCES)
-        environment = {**_environment(extension=self._has_extension), "PYTHONPATH": str(self.directory)}
-        for name in self.names:
-            self.spawn(name, self._command, env=environment, pipes=True)
+        self._spawn_all()
         name_server = _start_name_server(self) if self._has_defaults else ""
         addresses, first = _addresses(len(self.names)), self.children[0]
         for child, listen in zip(self.children, addresses, strict=True):
@@ -205,5 +252,31 @@ class Embedded(Nodes):
             )
         self.wait_for_voters()
 
+    def _spawn_all(self) -> None:
+        environment = {**_environment(extension=self._has_extension), "PYTHONPATH": str(self.directory)}
+        for name in self.names:
+            self.spawn(name, self._command, env=environment, pipes=True)
+
     def measure(self, window: Window) -> Sample:
         return _complete(super().measure(window), self.directory, self._extension if self._has_extension else IN_USE)
+
+
+class AgedEmbedded(Embedded):
+    """`check_many` with full tables."""
+
+    def __init__(self, directory: Path, age: Age) -> None:
+        super().__init__(directory, call="check_many")
+        self._age = age
+
+    def start(self) -> None:
+        super().start()
+        _age(self, self._age)
+        self._spawn_all()
+        for child in self.children:  # All begin at once, because each waits for a quorum.
+            child.tell(json.dumps([str(self.directory / child.name), "", "", "", ""]))
+        for child in self.children:
+            child.line(START_SECONDS)
+        self.wait_for_voters()
+
+    def measure(self, window: Window) -> Sample:
+        return _with_turnover(super().measure(replace(window, warm_up=self._age.warm_up)), self, self._age)

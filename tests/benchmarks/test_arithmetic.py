@@ -88,8 +88,10 @@ def test_names_of_cases_are_unique() -> None:
 
 
 @pytest.mark.parametrize("ratio", [ratio for ratio in RATIOS if ratio.against], ids=lambda ratio: ratio.case)
-def test_both_sides_of_a_ratio_run_equally_long(ratio: Ratio) -> None:
-    seconds = {case.name: case.seconds for group in groups().values() for case in group}
+def test_both_sides_of_a_ratio_run_equally_long_in_three_rounds(ratio: Ratio) -> None:
+    seconds = {
+        case.name: case.seconds * (3 if case.is_repeated else 1) for group in groups().values() for case in group
+    }
     assert seconds[ratio.case] == seconds[ratio.against]
 
 
@@ -147,7 +149,8 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     page = (tmp_path / report.PAGE).read_text()
     assert page.startswith(before[: before.index(report.BEGIN)])
     assert page.endswith(before[before.index(report.END) :])
-    assert "| 1.00 (1.00-1.00) of release 0.2 |" in page
+    assert "| 1.00 (1.00-1.00) of `serve` |" in page
+    assert "release 0.2" not in page
     assert "| a pause of 1.50 (1.00-2.00) s |" in page
     assert "each of 1,000 triplets took 500 bytes" in page
     assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in (tmp_path / report.TARGETS).read_text()
