@@ -30,6 +30,7 @@ from raftcluster.cli.common import (
     fail,
     progress,
     reason_option,
+    terminal_progress,
 )
 from raftcluster.internal import limits
 
@@ -73,7 +74,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     messages, the file is written without that message, and the exit code is 19.
     """
     if str(file) != "-":
-        found = control().backup(file.absolute(), local=local, with_mail=with_mail)
+        found = control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
         output.result(found, _show_summary)
         _warn_of_mail_left_out(found)
         return

@@ -23,6 +23,7 @@ from raftcluster.cli import output
 from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
 from raftcluster.internal.arguments import to_seconds, to_text
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.progress import occasionally
 
 TYPED_BYTES: Final = 64 * KIB
 """A password, or a token with the comments before it, may be this long."""
@@ -278,6 +279,11 @@ def _too_long(what: str) -> Rejected:
 def progress(text: str) -> None:
     """Print a line about a command under way."""
     click.echo(text, err=True)
+
+
+def terminal_progress() -> Callable[[str], None]:
+    """Return a function that prints a line of progress now and then, at a terminal only: cron would mail it."""
+    return occasionally(progress) if sys.stderr.isatty() else lambda text: None
 
 
 def confirmed(name: str | None) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 import zlib
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ from typing import Any, Literal
 import click
 
 import raftcluster
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
@@ -26,6 +26,7 @@ from raftcluster.cli.common import (
     pages,
     progress,
     reason_option,
+    terminal_progress,
     to_switch,
 )
 from raftcluster.cli.greylist_exemptions import exemptions
@@ -38,7 +39,8 @@ _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisti
 
 _LOOK_AT = 1_000_000
 """One call of `list` looks at this many triplets, so that it ends long before its time-out, and with the command."""
-_PROGRESS_SECONDS = 5.0
+_EXPORT_LINES = 1_000
+"""`export` writes this many lines at once."""
 _REST = 2.0  # times the duration of a page, so that the node is free for most checks
 _REST_SECONDS = 0.15  # at most, between two pages of a list
 
@@ -154,14 +156,11 @@ def list_(limit: int | None, **selection: Any) -> None:
     A triplet is a client network, a sender and a recipient. A triplet that changes while the command runs is shown in
     either its old or its new state.
     """
-
-    reported = time.monotonic()
+    report = terminal_progress()
 
     def page(after: str) -> Any:
-        nonlocal reported
-        if after and time.monotonic() > reported + _PROGRESS_SECONDS and sys.stderr.isatty():
-            progress(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
-            reported = time.monotonic()
+        if after:
+            report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
         start = time.monotonic()
         shown = control().greylist.records.show(after=after, look_at=_LOOK_AT, **selection)
         if shown["next"]:  # A page is work for the node, which most checks should not meet.
@@ -186,7 +185,14 @@ def forget(reason: str, **selection: Any) -> None:
     If you give only --client, the client also loses the exemption that it has earned through mail that passed. A node
     that is disconnected deletes the triplets when it returns.
     """
-    found = control().greylist.records.forget(author=author(), reason=reason, **selection)
+    records = control().greylist.records
+    report = terminal_progress()
+    found: Any = None
+    try:
+        for found in records.forgetting(author=author(), reason=reason, **selection):
+            report(f"{found.pop('searched'):.0%} of the triplets are searched, and {found['forgotten']} are forgotten")
+    except NodeTooOld:
+        found = records.forget(author=author(), reason=reason, **selection)
     output.result(found, f"{found['forgotten']} triplets forgotten: {found['named']}")
 
 
@@ -206,9 +212,12 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
 
     def content() -> Iterator[bytes]:
         nonlocal count
-        for line in control().greylist.records.export(form):
-            count += 1
-            yield line.encode("utf-8", "surrogateescape")
+        report = terminal_progress()
+        lines = control().greylist.records.export(form)
+        while piece := list(islice(lines, _EXPORT_LINES)):
+            count += len(piece)
+            yield "".join(piece).encode("utf-8", "surrogateescape")
+            report(f"{count} triplets are written")
 
     raftcluster.backup.save(file, content())
     output.result({"file": str(file), "triplets": count}, f"{count} triplets were written to {file}")

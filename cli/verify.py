@@ -13,15 +13,16 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Command, Duration, control, data_directory, progress
 from raftcluster.cli.verify_mail import show_held_mail, warn_of_unchecked_mail
 
+_UNLIMITED_SECONDS = 365 * 86_400.0
 _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftcluster.Unavailable)}
 
 
 @click.command(cls=Command)
-@click.option("--within", type=Duration(), default="10m", show_default=True, help="Time limit.")
+@click.option("--within", type=Duration(), show_default="none, while it advances", help="Time limit.")
 @click.option("--offline", is_flag=True, help="Check only the data directory of a stopped node.")
 @app_option
 @click.pass_context
-def verify(ctx: click.Context, within: float, offline: bool, app: str | None) -> None:
+def verify(ctx: click.Context, within: float | None, offline: bool, app: str | None) -> None:
     """Compare and check the data of all members.
 
     The members compare their tables at the same position of the log, while the cluster keeps working. Each host also
@@ -36,7 +37,7 @@ def verify(ctx: click.Context, within: float, offline: bool, app: str | None) ->
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()
         if offline
-        else control().verify(deadline=within, progress=progress)
+        else control().verify(deadline=_UNLIMITED_SECONDS if within is None else within, progress=progress)
     )
     warn_of_unchecked_mail(found)
     output.result(found, _show)

@@ -54,7 +54,7 @@ RELEASES: Final = (
     Additions(
         "0.4",
         minor=3,
-        calls=["members.confirm_clock"],
+        calls=["greylist.records.forgetting", "members.confirm_clock"],
         arguments={
             "greylist.records.show": ["look_at"],
             "members.remove": ["force"],

@@ -393,13 +393,21 @@ class CoreClient(NodeApi):
         "status.watch", _every, yields=Returns[NodeStatus], workers=False, right="read"
     )
 
-    def backup(self, path: str | os.PathLike[str], *, local: bool = False, with_mail: bool = False) -> dict[str, Value]:
+    def backup(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        local: bool = False,
+        with_mail: bool = False,
+        progress: Callable[[str], None] = lambda text: None,
+    ) -> dict[str, Value]:
         """Write the state of the cluster to a file, and verify that: see `Node.backup`.
 
         Args:
             path: The new file. This process writes it, not the node.
             local: Write the state that the node has applied, which needs no quorum.
             with_mail: Include the held messages.
+            progress: This is called with a line of text at each step.
 
         Returns:
             The summary of the file.
@@ -409,7 +417,7 @@ class CoreClient(NodeApi):
             BackupIncomplete: No intact copy of some held messages could be had. The file is written without them.
         """
         try:
-            return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail)))
+            return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail), progress))
         except OutcomeUnknown as error:
             raise Unavailable(
                 "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"

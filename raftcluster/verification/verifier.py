@@ -152,6 +152,7 @@ class _Round:
         self._armed: set[str] = set()
         self._streams: list[MessageStream] = []
         self._is_over = False
+        self._advanced_at = time.monotonic()
         self._partial = {name: Answer() for name in members}
         self.answers: dict[str, Answer] = {}
         """Complete answers by the member's name."""
@@ -159,7 +160,7 @@ class _Round:
         """The reason why there is no answer, by the member's name."""
 
     def run(self) -> Iterator[str]:
-        """Progress texts, until all members have answered or the time is over."""
+        """Progress texts, until all members have answered, the time is over, or no answer advances any more."""
         try:
             for name in self._members:
                 thread_name = f"raftcluster-verify-{name}"
@@ -172,7 +173,7 @@ class _Round:
             self._verifier.propose(self._mark, self._end)
             while not self._wait(self._is_complete, min(self._end, time.monotonic() + STEP_SECONDS)):
                 yield ", ".join(f"{name}: {answer.count} rows" for name, answer in self._partial.items())
-                if time.monotonic() >= self._end:
+                if time.monotonic() >= min(self._end, self._advanced_at + limits.VERIFY_SECONDS):
                     self._give_up(self._members, "its answer was not complete in time")
         finally:
             self._give_up(self._members, "the verification was ended")
@@ -192,6 +193,7 @@ class _Round:
             with closing(frames):
                 for frame in frames:
                     answer.add(frame)
+                    self._advanced_at = time.monotonic()
                     if self._is_over or answer.is_complete:
                         break
                     with self._changed:

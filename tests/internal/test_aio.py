@@ -54,7 +54,7 @@ WITHOUT: dict[type, dict[str, str]] = {
         "close": ENDS,
         "troubles": INNER,
     },
-    Records: {"export": ITERATED},
+    Records: {"forgetting": ITERATED, "export": ITERATED},
     GreylistLists: dict.fromkeys(("index", "ruling", "rule", "revision", "refresh", "use_delimiters"), INNER),
     Quarantine: {"attach": SIGNALS, "close": ENDS},
     Notifications: {"close": ENDS},

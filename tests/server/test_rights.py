@@ -30,6 +30,7 @@ RIGHTS = {
         notifications.advance notifications.seek notifications.forget greylist.lists.add greylist.lists.add_all
         greylist.lists.remove greylist.lists.show greylist.lists.test greylist.lists.changes greylist.lists.revision
         greylist.lists.files greylist.lists.part greylist.lists.put_part greylist.lists.put_file greylist.records.show
+        greylist.records.forgetting
         greylist.records.forget greylist.records.acts greylist.records.page greylist.records.header greylist.records.put
         greylist.records.put_clients greylist.correspondents.add greylist.explain greylist.configure
         greylist.renew_exemptions quarantine.list quarantine.search quarantine.describe quarantine.is_malware

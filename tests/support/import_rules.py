@@ -86,6 +86,7 @@ CLI_IMPORTS = (
     "raftcluster.extension",
     "raftcluster.internal.arguments",
     "raftcluster.internal.limits",
+    "raftcluster.internal.progress",
     "raftcluster.internal.volumes",
     "raftcluster.internal.without_mail",
     "raftcluster.lifecycle.stopped_host",

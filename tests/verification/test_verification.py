@@ -14,6 +14,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.consensus.operations import Operation, Ring
 from raftcluster.errors import FrameError, Unavailable
+from raftcluster.internal import limits
 from raftcluster.machine import Inspectable
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
@@ -293,3 +294,18 @@ def test_invalid_rows_of_the_cluster_machine_fail_inspection(table: str) -> None
     for value in (b"", b"\x01", b"\x90", b"\xc1"):
         with pytest.raises((FrameError, ValueError, LookupError)):
             ClusterMachine().inspect(table, b"key", value)
+
+
+def test_a_verification_without_a_time_limit_ends_when_no_answer_advances(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "VERIFY_SECONDS", 0)
+    verifier = Verifier("n2", Trio().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
+    silent = Silent()
+
+    def frames(node_id, mark, wanted, on_stream):
+        on_stream(silent)
+        yield {"armed": True}
+        yield silent.receive(60)
+
+    monkeypatch.setattr(verifier, "frames", frames)
+    *_, report = verifier.steps(1e7)
+    assert [each.reason for each in report.nodes] == ["its answer was not complete in time"]

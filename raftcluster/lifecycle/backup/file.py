@@ -173,16 +173,21 @@ def verify(path: str | os.PathLike[str]) -> Summary:
         BackupForeign: The file has a newer format than this version can read.
         Refusal: The file cannot be read.
     """
-    return summarize(path, on_file=lambda: None)
+    return summarize(path)
 
 
-def summarize(path: str | os.PathLike[str], on_file: Callable[[], None]) -> Summary:
+def summarize(
+    path: str | os.PathLike[str],
+    on_file: Callable[[], None] = lambda: None,
+    progress: Callable[[str], None] = lambda text: None,
+) -> Summary:
     """Do as `verify` does. `on_file` is called for each file in the backup, and may raise to end the reading."""
     with BackupReader(path) as reader:
         header = reader.header
         members = list[str]()
         features = list[str]()
         for table, rows in reader.chunks():
+            progress(f"{reader.share_read:.0%} of the backup is verified")
             if header.schema.get("cluster") != SCHEMA:
                 continue
             if table == "cluster.members":
@@ -192,6 +197,7 @@ def summarize(path: str | os.PathLike[str], on_file: Callable[[], None]) -> Summ
                 features += unpack(dict(rows).get(b"enabled", NO_FEATURES))
         for _ in reader.files():
             on_file()
+            progress(f"{reader.share_read:.0%} of the backup is verified")
         anchor = Anchor.decode(header.anchor)
         return Summary(
             os.fspath(path),
@@ -249,14 +255,24 @@ def chained(format_number: int, payloads: Iterable[bytes]) -> Iterator[bytes]:
         yield bytes(gathered)
 
 
-def save_and_verify(path: str | os.PathLike[str], content: Iterable[bytes]) -> Summary:
+def save_and_verify(
+    path: str | os.PathLike[str], content: Iterable[bytes], progress: Callable[[str], None] = lambda text: None
+) -> Summary:
     """Write a backup, and read it back even if it is incomplete. Raises as `save` and `verify` do."""
+
+    def reported() -> Iterator[bytes]:
+        size = 0
+        for piece in content:
+            yield piece
+            size += len(piece)
+            progress(f"{size / 1e6:.0f} MB of the backup are written")
+
     try:
-        save(path, content)
+        save(path, reported())
     except BackupIncomplete:
-        verify(path)
+        summarize(path, progress=progress)
         raise
-    return verify(path)
+    return summarize(path, progress=progress)
 
 
 def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
@@ -347,6 +363,11 @@ class BackupReader(Closing):
 
     def close(self) -> None:
         self._file.close()
+
+    @property
+    def share_read(self) -> float:
+        """The share of the file that has been read, from 0 to 1."""
+        return self._file.tell() / self.bytes
 
     def chunks(self) -> Iterator[Chunk]:
         """The rows: tables one after the other, each in the order of its keys. The trailer is compared at the end."""

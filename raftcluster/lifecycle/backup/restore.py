@@ -17,7 +17,7 @@ import platform
 import shutil
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import groupby
@@ -30,9 +30,10 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.progress import occasionally
 from raftcluster.internal.time_jumps import DAY_MS, check_today, is_large
 from raftcluster.lifecycle import machine_record
-from raftcluster.lifecycle.backup.file import BackupReader, Summary, verify
+from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
 from raftcluster.lifecycle.bootstrap import firewall_record, own_addresses
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -48,6 +49,7 @@ from raftcluster.membership.records import product_name
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.ports import Chunk
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.transport.ports import Address
 
@@ -126,7 +128,7 @@ def restore(
         StorageFull: The disk has no room for the tables.
         Refusal: The file cannot be read, or the firewall cannot be used, as for `init`.
     """
-    summary = verify(file)
+    summary = summarize(file, progress=occasionally(progress))
     wall = int(time.time() * 1000)
     if today is not None:
         check_today(today, wall)
@@ -153,7 +155,7 @@ def restore(
     with DataDirectory.begin(path, lambda root: (root / RESTORE).exists()) as directory:
         _clear(directory)
         machine_record.write(directory, machine_record.MachineRecord(summary.schema))
-        install(directory, file, summary.sha256, kinds)
+        install(directory, file, summary.sha256, kinds, occasionally(progress))
         with StoppedNode(directory, everything, ()) as state:
             former = state.view()
             if former.facts is None:
@@ -265,7 +267,11 @@ def _clear(directory: DataDirectory) -> None:
 
 
 def install(
-    directory: DataDirectory, file: str | os.PathLike[str], checksum: str, kinds: Mapping[str, RecordedFiles]
+    directory: DataDirectory,
+    file: str | os.PathLike[str],
+    checksum: str,
+    kinds: Mapping[str, RecordedFiles],
+    progress: Callable[[str], None] = lambda text: None,
 ) -> None:
     """Fill the empty tables with the backup's rows, and hand its files to their `kinds`, which are given by name.
 
@@ -274,8 +280,13 @@ def install(
     with BackupReader(file) as reader, closing(LmdbTableStore(directory.tables)) as store:
         index = reader.header.index
         anchor = reader.header.anchor
-        chunks = reader.chunks()
-        if not wait_for_write(store, lambda done: store.install(index, anchor, chunks, done)):
+
+        def chunks() -> Iterator[Chunk]:
+            for chunk in reader.chunks():
+                yield chunk
+                progress(f"{reader.share_read:.0%} of the backup is restored")
+
+        if not wait_for_write(store, lambda done: store.install(index, anchor, chunks(), done)):
             raise StorageFailed(
                 "the rows were not installed", subject=str(directory.path), remedy="verify the backup, try again"
             )

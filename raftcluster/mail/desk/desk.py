@@ -25,7 +25,7 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.idn import spellings_of
 from raftcluster.mail.greylist.lists.index import ALLOWED, LISTED, SILENT
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
-from raftcluster.mail.greylist.machine.record import Record
+from raftcluster.mail.greylist.machine.record import FRESH, Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.quarantine.api import Quarantine, RecipientState
@@ -286,6 +286,13 @@ class _Search(Selection):
         # Records have a sender in normal form, without its numbers and tags.
         parts = {_folded(form) for each in spellings_of(text) for form in (to_bytes(each), normal_sender(each)) if form}
         self._pattern = re.compile("|".join(re.escape(part).replace("@", r"(?:\+[^@]*)?@", 1) for part in parts))
+        self.hint = self._pattern.pattern.encode("utf-8", "surrogatepass")
+
+    def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Return the rows that have the text, and those with other signs than ASCII, whose case needs decoding."""
+        search = re.compile(self.hint).search
+        start = FRESH.size
+        return [(key, row) for key, row in rows if search(row.lower(), start) or not row[start:].isascii()]
 
     def is_in(self, address: bytes) -> bool:
         return self._pattern.search(_folded(address)) is not None

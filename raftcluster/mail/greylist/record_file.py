@@ -82,7 +82,7 @@ def _written(header: dict[str, Value], page: Callable[..., dict[str, Value]], fo
     while True:
         found = page(after=after)
         for key, row in found["rows"]:
-            line = _line(form, _COLUMNS, list(shown(key, row).values()))
+            line = _line(form, _COLUMNS, _fields(key, row))
             digest.update(_raw(line))
             count += 1
             yield line
@@ -137,11 +137,14 @@ def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None) -> dict[str,
 
 def shown(key: bytes, row: bytes) -> dict[str, Value]:
     """A record as in JSON Lines."""
+    return dict(zip(_COLUMNS, _fields(key, row), strict=True))
+
+
+def _fields(key: bytes, row: bytes) -> list[Value]:
     record = Record.unpack(row)
     parts = [_text(part) for part in triplet_of(record.triplet) or (b"", b"", b"")]
     counters = [[_text(node.rstrip(b"\0")), deferred, passed] for node, deferred, passed in record.counters]
-    values = [key.hex(), *parts, record.first, record.last, record.expires, record.passed, counters]
-    return dict(zip(_COLUMNS, values, strict=True))
+    return [key.hex(), *parts, record.first, record.last, record.expires, record.passed, counters]
 
 
 def _opened(path: str | os.PathLike[str]) -> TextIO:

@@ -33,8 +33,10 @@ from raftcluster.mail.greylist.record_file import Format, exported, loaded
 
 LOOK_ROWS: Final = 250  # per read, which holds up checks for about a millisecond
 HINTED_ROWS: Final = 2_000
-"""One read looks at this many rows if a selection can pass over most of them without decoding them."""
+"""One read looks at this many rows if it need not decode the addresses in most of them."""
 PAGE_BYTES: Final = 1 * limits.MIB  # of packed records in a page
+SWEEPS_AT_ONCE: Final = 8
+"""This many sweeps share the cost of a log entry, and hold up checks for some milliseconds each."""
 SWEEP_SECONDS: Final = 60.0  # the default deadline of `forget`: 1 M records take some seconds
 
 
@@ -111,7 +113,7 @@ class Records:
             start = bytes.fromhex(after) + b"\0" if after else b""
         except ValueError:
             raise Rejected(f"{after!r:.40} is no place in the records", subject="after") from None
-        most = _rows_of_a_read(selection)
+        most = _rows_of_a_read(selection) if selection else min(HINTED_ROWS, max(limit, LOOK_ROWS))
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
             found: list[list[bytes]] = []
@@ -127,7 +129,7 @@ class Records:
                     size += len(row)
                     if len(found) >= limit or size >= PAGE_BYTES:
                         return {"rows": found, "next": key.hex()}
-                if number == LOOK_ROWS:
+                if number == LOOK_ROWS and selection is not None:
                     return {"rows": found, "next": key.hex()}
             return {"rows": found, "next": rows[-1][0].hex() if len(rows) == most else ""}
 
@@ -160,27 +162,49 @@ class Records:
             OutcomeUnknown: The command was sent, and may or may not take effect.
         """
         end = time.monotonic() + deadline
-        selections = {str(each): each for each in map(self._selected, _spellings(named))}
-        forgotten = sum(self._forget(each, author, reason, deadline, end) for each in selections.values())
-        return {"forgotten": forgotten, "named": next(iter(selections))}
+        for step in self._forget(named, author, reason, min(deadline, limits.CALL_SECONDS)):
+            if step["searched"] < 1 and time.monotonic() >= end:
+                raise Unavailable(
+                    "not all is forgotten yet", subject=step["named"], remedy="it goes on by itself with the mail"
+                )
+        return {"forgotten": step["forgotten"], "named": step["named"]}
 
     aforget = twin(forget)
 
-    def _forget(self, selection: Selection, author: str, reason: str, deadline: float, end: float) -> int:
+    def forgetting(self, /, *, author: str = "", reason: str = "", **named: str | None) -> Iterator[dict[str, Value]]:
+        """Do the same as `forget`, step by step, and for as long as it takes.
+
+        Returns:
+            An iterator over the result of `forget` so far, with the share of the records that are `searched`. If it is
+                closed early, the rest is forgotten slowly, with the mail.
+        """
+        return self._forget(named, author, reason, limits.CALL_SECONDS)
+
+    def _forget(
+        self, named: dict[str, str | None], author: str, reason: str, deadline: float
+    ) -> Iterator[dict[str, Value]]:
+        selections = {str(each): each for each in map(self._selected, _spellings(named))}
+        keys = [self._begin_to_forget(each, author, reason, deadline) for each in selections.values()]
+        while True:
+            found = self._host.query(NAME, lambda tables, _: [read_tombstone(tables, key) for key in keys])
+            stones = [each for each in found if each is not None]
+            searched = min((each.searched for each in stones), default=1.0)
+            forgotten = sum(each.forgot for each in stones)
+            yield {"forgotten": forgotten, "named": next(iter(selections)), "searched": searched}
+            if searched == 1:
+                return
+            with outside_once():  # A repetition needs fewer sweeps.
+                for _ in range(SWEEPS_AT_ONCE - 1):
+                    self._host.submit(NAME, ["sweep"], lambda result, error: None)
+                self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
+
+    def _begin_to_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:
+        """Return the key of the selection's tombstone."""
         for feature in FEATURES.needed_for("greylist selection", selection.named):
             self._enable_feature(feature)
         command = ["forget", selection.named, author, self._host.name, reason]
-        key, done = self._host.propose(NAME, command, deadline=min(deadline, limits.CALL_SECONDS))
-        while True:
-            stone = self._host.query(NAME, lambda tables, _: read_tombstone(tables, key))
-            if done or stone is None or stone.place is None:
-                return 0 if stone is None else stone.forgot
-            if time.monotonic() >= end:
-                raise Unavailable(
-                    "not all is forgotten yet", subject=str(selection), remedy="it goes on by itself with the mail"
-                )
-            with outside_once():  # A repetition needs fewer sweeps.
-                self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
+        key, _ = self._host.propose(NAME, command, deadline=deadline)
+        return bytes(key)
 
     def header(self) -> dict[str, Value]:
         """The values in the first line of an export."""
@@ -287,7 +311,7 @@ class _Spellings(Selection):
 
 
 def _rows_of_a_read(selection: Selection | None) -> int:
-    return HINTED_ROWS if selection is not None and selection.hint else LOOK_ROWS
+    return HINTED_ROWS if selection is None or selection.hint else LOOK_ROWS
 
 
 def _spellings(named: dict[str, str | None]) -> list[dict[str, str | None]]:

@@ -140,6 +140,9 @@ class RemoteRecords(ApiPart):
     forget, aforget = CALLS.call(
         "greylist.records.forget", Records.forget, returns=Returns[ForgottenDict], right="change"
     )
+    forgetting, aforgetting = CALLS.stream(
+        "greylist.records.forgetting", Records.forgetting, yields=Returns[dict[str, Value]], right="change"
+    )
     acts, aacts = CALLS.call(
         "greylist.records.acts", Records.acts, returns=Returns[list[RecordsActDict]], right="change"
     )

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
 
 import raftcluster
 from raftcluster import Service
@@ -290,3 +292,16 @@ def test_mail_of_another_host_privacy_and_no_quorum(tmp_path: Path, monkeypatch:
             monkeypatch.setattr(desk, "DESK_CHANGE_SECONDS", 0.2)
             eventually(lambda: "cut off" in web.desk("waiting", address="a@example.net")["warning"])
             assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")
+
+
+TEXTS = st.lists(st.sampled_from(["a", "SS", "ß", "Ü", "ü", "+x", "@", ".", "(", "\\xff", "\udcff"]), max_size=4).map(
+    "".join
+)
+
+
+@given(TEXTS, TEXTS.filter(bool), TEXTS, st.sampled_from([str, str.upper, str.casefold]), st.integers(1, 3))
+def test_the_look_at_a_rows_bytes_loses_no_mail_that_the_search_finds(before, text, after, spelling, nodes):
+    packed = Triplet(b"192.0.2.0/24", b"", (before + text + after).encode(errors="surrogateescape")).pack()
+    rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),) * nodes, packed).pack())]
+    search = desk._Search(spelling(text))
+    assert not search.matches(b"key", packed) or search.candidates(rows) == rows

@@ -749,3 +749,21 @@ def test_pages_that_end_after_a_short_look_have_the_same_records(host, greylist,
         pages.append(greylist.records.show(after=pages[-1]["next"], recipient_domain=domain, look_at=10))
     assert len(pages) > 2
     assert [each for page in pages for each in page["records"]] == whole != []
+
+
+def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greylist, monkeypatch):
+    filled(host, greylist)
+    host.now += 1
+    domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
+    selected = len(greylist.records.show(recipient_domain=domain)["records"])
+    monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
+    monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
+    monkeypatch.setattr(records_api, "SWEEPS_AT_ONCE", 2)
+    steps = greylist.records.forgetting(recipient_domain=domain)
+    first = next(steps)
+    assert len(greylist.records.show(recipient_domain=domain)["records"]) == selected - first["forgotten"] > 0
+    *between, last = steps
+    shares = [each["searched"] for each in (first, *between, last)]
+    assert between
+    assert shares == sorted(shares)
+    assert (last["searched"], last["forgotten"]) == (1, selected)

@@ -55,6 +55,14 @@ class GreylistTombstone(NamedTuple):
     forgot: int
     """The number of forgotten records."""
 
+    @property
+    def searched(self) -> float:
+        """The share of the sweep that is done, as the hashed keys show it. It is 1 only when the sweep is finished."""
+        if self.place is None:
+            return 1.0
+        table, key = self.place
+        return (int.from_bytes(key[:2]) if table == RECORDS else 0xFFFF) / 0x10000
+
     def pack(self) -> bytes:
         return codec.pack([self.selection.named, *self[1:]])
 
