@@ -626,3 +626,13 @@ def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_c
 def test_settings_for_mail_are_refused_before_a_cluster_without_it_is_founded(hosts: Hosts) -> None:
     with pytest.raises(Refusal, match="a cluster without mail has no shared tables"):
         Service(hosts.folder / "mx1", roster=hosts.roster(1, mail=False), files=hosts.folder / "tables")
+
+
+def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hosts: Hosts) -> None:
+    hosts.start(2)
+    hosts.logged("waiting for")
+    hosts.stop(2)
+    step = json.loads(run(hosts.folder / "mx2", "status", "--json").stdout)["error"]["next_step"]
+    assert step["command"] == "systemctl start raftcluster"
+    hosts.start(1, 2, 3)
+    hosts.formed()

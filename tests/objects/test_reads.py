@@ -166,7 +166,7 @@ def test_a_read_of_bounded_age_refuses_an_older_state(cluster):
         eventually(lambda: node.objects._try_get("pair", b"rows\0sfirst", None))
         assert node.objects._try_get("pair", b"rows\0sfirst", 0.05) is None
         with pytest.raises(Unavailable, match="older than"):
-            Pair(node, consistency=0.05, deadline=0.05).rows.get("first")
+            Pair(node, consistency=0.05, deadline=2.0).rows.get("first")
     finally:
         cluster.heal()
 

@@ -135,6 +135,8 @@ class EmptyHost:
         self._firewall_remedies: list[str] = []
         self._take_entry(*roster.own_entry())
         DataDirectory.begin(path, is_empty).close()
+        if not self._tombstone():
+            mark.note_roster()
         # TLS needs a certificate. This one needs no trust: the proofs name it.
         key = new_key()
         minted = mint(NO_CLUSTER, 1, {NO_CLUSTER: make_request(key, NO_CLUSTER)}, gently=False)

@@ -61,6 +61,12 @@ class Mark:
         if self._read() != content:
             self._store(content)
 
+    def note_roster(self) -> None:
+        """Mark the empty directory with no cluster, which hinders nothing, but shows `status` that a start helps."""
+        if self._read() is None:
+            with suppress(RaftclusterError):  # `write` reports that, once there is a member to protect.
+                self._replace({"cluster": "", "directory": str(self._directory)})
+
     def note_observer(self, cluster: str, observer: str) -> None:
         """Mark the empty directory, because this observer has answered as a member of the cluster."""
         if not self.reason_not_to_found(cluster):
@@ -71,10 +77,7 @@ class Mark:
     def _store(self, content: Mapping[str, Any]) -> None:
         self.failure = ""
         try:
-            with refusals(self.file):
-                self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                replace_file(self.file, json.dumps(content).encode())
-                sync_directory(self.file.parent)
+            self._replace(content)
         except RaftclusterError as error:
             self.failure = (
                 f"the mark {self.file} cannot be written, so this host could found a second cluster if it starts "
@@ -82,6 +85,12 @@ class Mark:
                 "RAFTCLUSTER_MARKS, and restart the node)"
             )
             log.warning("%s", self.failure)
+
+    def _replace(self, content: Mapping[str, Any]) -> None:
+        with refusals(self.file):
+            self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_file(self.file, json.dumps(content).encode())
+            sync_directory(self.file.parent)
 
     def remove(self) -> None:
         """Delete the mark if there is one. Raises `OSError`."""
