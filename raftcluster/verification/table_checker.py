@@ -2,7 +2,7 @@
 
 The tick thread takes the image when it applies the entry, which takes as long as copying a dictionary. The thread that
 answers then computes the digests, has each row inspected by its state machine, and checks the row counts and the log's
-checksums. It works in small pieces with a pause after each, so it uses at most `VERIFY_SHARE` of a core, and the tick
+checksums. It works in small pieces with pauses between them, so it uses at most `VERIFY_SHARE` of a core, and the tick
 thread waits for one piece at most.
 """
 
@@ -41,6 +41,8 @@ MARK_SECONDS: Final = 30.0
 PIECE_SECONDS: Final = 1.0
 """Frames are sent at least this often, as a sign of progress."""
 PIECE_RANGES: Final = 1_024
+_CREDIT_SECONDS: Final = 0.01
+"""A long pause makes up for no more than this much of the later ones."""
 _TEXT_CHARACTERS: Final = 200
 
 
@@ -194,15 +196,19 @@ def row_digest(value: bytes) -> bytes:
 
 
 def _paced(image: Image, rest: Callable[[float], None]) -> Iterator[tuple[str, list[Row]]]:
-    """The image's chunks, with a pause after each in proportion to the time spent on it."""
-    chunks = image.chunks()
-    while True:
-        began = time.perf_counter()
-        chunk = next(chunks, None)
-        if chunk is None:
-            return
+    """Yield the image's chunks, with pauses that keep this thread to `VERIFY_SHARE` of a core.
+
+    Waiting for a core or for the disk counts as a pause, and a pause that took too long shortens the next ones.
+    """
+    due = time.monotonic()
+    used = time.thread_time()
+    for chunk in image.chunks():
         yield chunk
-        rest((time.perf_counter() - began) * (1 / VERIFY_SHARE - 1))
+        now = time.monotonic()
+        work = time.thread_time() - used
+        used += work
+        due = max(due + work / VERIFY_SHARE, now - _CREDIT_SECONDS)
+        rest(max(0.0, due - now))
 
 
 def _inspect(table: str, rows: Sequence[Row], inspectors: Mapping[str, Inspect], damage: _Damage) -> None:
