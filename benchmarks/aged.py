@@ -41,7 +41,7 @@ EXPIRED: Final = "expired"
 """This file has the keys of the expired records and of their aliases, in the order of their arrival."""
 MOST_EXPIRED: Final = 2_000_000
 ALIAS_EVERY: Final = 2
-"""Every second record has an alias, about as with the mail of the benchmarks."""
+"""Every second record has an alias. That share is an assumption."""
 _OWN_SEQUENCES: Final = 2**32
 """The rows of the expiry index that this module writes have lower sequence numbers than this."""
 

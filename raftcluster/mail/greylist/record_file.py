@@ -20,9 +20,10 @@ import os
 import re
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import sha256
 from io import StringIO
+from json.encoder import encode_basestring_ascii
 from struct import error
 from typing import Any, Final, Literal, TextIO
 
@@ -30,7 +31,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.mail.greylist import limits
-from raftcluster.mail.greylist.machine.record import NODE_BYTES, Record, inspect_record
+from raftcluster.mail.greylist.machine.record import HEAD, NODE, NODE_BYTES, Record, inspect_record
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of, triplet_of
 
 Format = Literal["jsonl", "csv"]
@@ -82,7 +83,7 @@ def _written(header: dict[str, Value], page: Callable[..., dict[str, Value]], fo
     while True:
         found = page(after=after)
         for key, row in found["rows"]:
-            line = _line(form, _COLUMNS, _fields(key, row))
+            line = _json_line(key, row) if form == "jsonl" else _line(form, _COLUMNS, _fields(key, row))
             digest.update(_raw(line))
             count += 1
             yield line
@@ -143,8 +144,28 @@ def shown(key: bytes, row: bytes) -> dict[str, Value]:
 def _fields(key: bytes, row: bytes) -> list[Value]:
     record = Record.unpack(row)
     parts = [_text(part) for part in triplet_of(record.triplet) or (b"", b"", b"")]
-    counters = [[_text(node.rstrip(b"\0")), deferred, passed] for node, deferred, passed in record.counters]
-    return [key.hex(), *parts, record.first, record.last, record.expires, record.passed, counters]
+    return [key.hex(), *parts, record.first, record.last, record.expires, record.passed, _counters(record.counters)]
+
+
+def _counters(counters: Iterable[tuple[bytes, int, int]]) -> list[Value]:
+    return [[_text(node.rstrip(b"\0")), deferred, passed] for node, deferred, passed in counters]
+
+
+@lru_cache(maxsize=1_024)  # Most records have one of a few sets of counters.
+def _json_counters(packed: bytes) -> str:
+    return json.dumps(_counters(NODE.iter_unpack(packed)))
+
+
+def _json_line(key: bytes, row: bytes) -> str:
+    """Return the JSON of `shown` as a line. Writing it without the dictionary is much faster."""
+    first, last, expires, passed, nodes = HEAD.unpack_from(row)
+    end = HEAD.size + nodes * NODE.size
+    network, sender, recipient = map(encode_basestring_ascii, map(_text, triplet_of(row[end:]) or (b"", b"", b"")))
+    return (
+        f'{{"key": "{key.hex()}", "network": {network}, "sender": {sender}, "recipient": {recipient}, '
+        f'"first_ms": {first}, "last_ms": {last}, "expires_ms": {expires}, "passed": {"true" if passed else "false"}, '
+        f'"counters": {_json_counters(row[HEAD.size : end])}}}\n'
+    )
 
 
 def _opened(path: str | os.PathLike[str]) -> TextIO:

@@ -767,3 +767,15 @@ def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greyli
     assert between
     assert shares == sorted(shares)
     assert (last["searched"], last["forgotten"]) == (1, selected)
+
+
+@given(
+    st.binary(),
+    st.booleans(),
+    st.booleans(),
+    st.lists(st.tuples(st.binary(max_size=8), st.just(1), st.just(2)), max_size=3),
+)
+def test_an_exported_line_is_the_json_of_the_record_as_it_is_shown(address, is_private, passed, counters):
+    triplet = b"" if is_private else Triplet(b"192.0.2.0/24", address, address[::-1]).pack()
+    row = Record(1, 2, 3, passed, counters, triplet).pack()
+    assert record_file._json_line(b"key", row) == json.dumps(record_file.shown(b"key", row)) + "\n"
