@@ -162,8 +162,9 @@ class Records:
             OutcomeUnknown: The command was sent, and may or may not take effect.
         """
         end = time.monotonic() + deadline
-        for step in self._forget(named, author, reason, min(deadline, limits.CALL_SECONDS)):
-            if step["searched"] < 1 and time.monotonic() >= end:
+        steps = self._forget(named, author, reason, min(deadline, limits.CALL_SECONDS))
+        while (step := next(steps))["searched"] < 1:
+            if time.monotonic() >= end:
                 raise Unavailable(
                     "not all is forgotten yet", subject=step["named"], remedy="it goes on by itself with the mail"
                 )
