@@ -103,7 +103,6 @@ class CoreService(ABC, Generic[NodeT]):
         with ExitStack() as starting:
             if self._is_dedicated:
                 _raise_file_limit()
-                _schedule_as_batch()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
             vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
@@ -256,18 +255,6 @@ def _needing_web_extra() -> Iterator[None]:
     except ModuleNotFoundError as error:
         remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
         raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
-
-
-def _schedule_as_batch() -> None:
-    """Keep the threads that start from now on from interrupting others when they wake. Their share stays the same.
-
-    A thread that interrupts the one that has woken it only finds the interpreter lock taken, and sleeps again.
-    """
-    try:
-        if os.sched_getscheduler(0) == os.SCHED_OTHER:
-            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-    except OSError as error:
-        log.debug("the scheduling policy stays as it is: %s", error)
 
 
 def _raise_file_limit() -> None:
