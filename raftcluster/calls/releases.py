@@ -56,6 +56,7 @@ RELEASES: Final = (
         minor=3,
         calls=["greylist.records.forgetting", "members.confirm_clock"],
         arguments={
+            "backup": ["progress"],  # The client calls this function itself, and never sends it.
             "greylist.records.show": ["look_at"],
             "members.remove": ["force"],
             "members.replace": ["force"],

@@ -30,14 +30,14 @@ RIGHTS = {
         notifications.advance notifications.seek notifications.forget greylist.lists.add greylist.lists.add_all
         greylist.lists.remove greylist.lists.show greylist.lists.test greylist.lists.changes greylist.lists.revision
         greylist.lists.files greylist.lists.part greylist.lists.put_part greylist.lists.put_file greylist.records.show
-        greylist.records.forgetting
         greylist.records.forget greylist.records.acts greylist.records.page greylist.records.header greylist.records.put
         greylist.records.put_clients greylist.correspondents.add greylist.explain greylist.configure
         greylist.renew_exemptions quarantine.list quarantine.search quarantine.describe quarantine.is_malware
         quarantine.show quarantine.headers quarantine.release quarantine.discard quarantine.select
         quarantine.release_many quarantine.discard_many quarantine.configure""",
     "change": """members.prefer audit transfer verify web.links web.withdraw files.put files.get files.remove files.log
-        files.rollback files.results files.stored files.hosts logs logs.lines quarantine.copies""",
+        files.rollback files.results files.stored files.hosts logs logs.lines quarantine.copies
+        greylist.records.forgetting""",
     "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
         config.changed config.local.set config.local.delete maillog.write quarantine.new_id quarantine.capture""",
     "": """members.invite members.remove members.replace members.move members.set_role members.rename

@@ -175,11 +175,17 @@ class Records:
     def forgetting(self, /, *, author: str = "", reason: str = "", **named: str | None) -> Iterator[dict[str, Value]]:
         """Do the same as `forget`, step by step, and for as long as it takes.
 
+        `once` does not cover this call, and workers may not make it.
+
         Returns:
             An iterator over the result of `forget` so far, with the share of the records that are `searched`. If it is
                 closed early, the rest is forgotten slowly, with the mail.
         """
-        return self._forget(named, author, reason, limits.CALL_SECONDS)
+        steps = self._forget(named, author, reason, limits.CALL_SECONDS)
+        with outside_once():  # A client's stream carries no id, and the node must draw as many as a client does.
+            first = next(steps)
+        yield first
+        yield from steps
 
     def _forget(
         self, named: dict[str, str | None], author: str, reason: str, deadline: float

@@ -141,7 +141,11 @@ class RemoteRecords(ApiPart):
         "greylist.records.forget", Records.forget, returns=Returns[ForgottenDict], right="change"
     )
     forgetting, aforgetting = CALLS.stream(
-        "greylist.records.forgetting", Records.forgetting, yields=Returns[dict[str, Value]], right="change"
+        "greylist.records.forgetting",
+        Records.forgetting,
+        yields=Returns[dict[str, Value]],
+        workers=False,
+        right="change",
     )
     acts, aacts = CALLS.call(
         "greylist.records.acts", Records.acts, returns=Returns[list[RecordsActDict]], right="change"

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.request_ids import once, request_id
 from raftcluster.mail.greylist import record_file, records_api
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
@@ -767,6 +768,13 @@ def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greyli
     assert between
     assert shares == sorted(shares)
     assert (last["searched"], last["forgotten"]) == (1, selected)
+
+
+def test_forgetting_step_by_step_draws_no_id(host, greylist):
+    filled(host, greylist)
+    with once(bytes(16)):
+        list(greylist.records.forgetting(recipient_domain="example.org"))
+        assert request_id(None) == bytes(16)
 
 
 @given(
