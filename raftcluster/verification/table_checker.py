@@ -42,7 +42,7 @@ PIECE_SECONDS: Final = 1.0
 """Frames are sent at least this often, as a sign of progress."""
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
-"""A long pause makes up for no more than this much of the later ones."""
+"""After a pause that took too long, the following pauses are shortened by at most this many seconds in all."""
 _TEXT_CHARACTERS: Final = 200
 
 

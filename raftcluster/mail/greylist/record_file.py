@@ -157,7 +157,7 @@ def _json_counters(packed: bytes) -> str:
 
 
 def _json_line(key: bytes, row: bytes) -> str:
-    """Return the JSON of `shown` as a line. Writing it without the dictionary is much faster."""
+    """Return the JSON of `shown` as a line. Writing it without the dictionary is about twice as fast."""
     first, last, expires, passed, nodes = HEAD.unpack_from(row)
     end = HEAD.size + nodes * NODE.size
     network, sender, recipient = map(encode_basestring_ascii, map(_text, triplet_of(row[end:]) or (b"", b"", b"")))

@@ -175,7 +175,7 @@ class Records:
     def forgetting(self, /, *, author: str = "", reason: str = "", **named: str | None) -> Iterator[dict[str, Value]]:
         """Do the same as `forget`, step by step, and for as long as it takes.
 
-        `once` does not cover this call, and workers may not make it.
+        The work begins when you iterate over the result. `once` does not cover this call, and workers may not make it.
 
         Returns:
             An iterator over the result of `forget` so far, with the share of the records that are `searched`. If it is
