@@ -15,7 +15,6 @@ from benchmarks.results import ROOT, Results, Row
 PAGE: Final = Path("docs/background/performance.md")
 PLOT: Final = "plots/throughput.png"
 SAMPLES: Final = Path("benchmarks/samples.json")
-TARGETS: Final = Path("benchmarks/TARGETS.md")
 BEGIN: Final = "<!-- `./run bench --write` replaces what follows. -->\n"
 END: Final = "<!-- End of the measured part. -->\n"
 
@@ -24,13 +23,6 @@ _HEAD: Final = (
     "|---|---|--:|--:|--:|--:|--:|---|"
 )
 _FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99", "daily_gb": "GB a day"}
-_TARGETS_HEAD: Final = (
-    "# Targets for speed\n\n"
-    "`./run bench --write` makes this file from the targets in [cases.py](cases.py) and the\n"
-    "[samples](samples.json) of its run. [Performance](../docs/background/performance.md) has the table "
-    "and the method.\n"
-    "A target is judged by the median of the rounds, and a failed check on either side misses it.\n"
-)
 
 
 def progress(name: str, figure: str, sample: Sample) -> str:
@@ -170,9 +162,8 @@ def objections(results: Results) -> list[str]:
 
 
 def write(results: Results, root: Path = ROOT) -> None:
-    """Publish a run in the checkout `root`: its samples, the verdicts on its targets, and its table."""
+    """Publish a run in the checkout `root`: its samples and its table."""
     results.save(root / SAMPLES)
-    (root / TARGETS).write_text(f"{_TARGETS_HEAD}\n{targets(results)}\n\n{_facts(results)}\n")
     page = root / PAGE
     text = page.read_text()
     measured = f"\n{table(results)}\n\n![The rates of the table's first four groups, as bars]({PLOT})\n\n"

@@ -153,7 +153,7 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     assert "release 0.2" not in page
     assert "| a pause of 1.50 (1.00-2.00) s |" in page
     assert "each of 1,000 triplets took 500 bytes" in page
-    assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in (tmp_path / report.TARGETS).read_text()
+    assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in report.targets(whole_run())
     assert Results.load(tmp_path / report.SAMPLES) == whole_run()
 
 
