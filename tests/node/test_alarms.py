@@ -150,6 +150,29 @@ def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
     assert all("the disk of mx1 hangs" in world.text(node) for node in NAMES)
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_node_that_stood_still_during_a_write_does_not_blame_its_disk(seed):
+    world = World(seed)
+    node = world.chance.choice("abc")
+    pause = world.chance.uniform(10, 60)
+    world.up.remove(node)
+    world.run(pause)
+    world.up.add(node)
+    world.faults[node] = {"disk_wait": pause}
+    assert world.run(4) == [f"-member-down {NAMES[node]}"]
+    assert world.run(4) == [f"+storage {NAMES[node]}"], "the write has not returned while the node ran"
+
+
+def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():
+    world = World()
+    world.faults["a"] = {"disk_wait": 60.0}
+    assert world.run(2) == ["+storage mx1"]
+    world.up.remove("a")
+    world.run(10)
+    world.up.add("a")
+    assert world.run(20) == ["-member-down mx1"]
+
+
 def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
     world = World()
     world.cut, world.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}

@@ -18,6 +18,7 @@ This module does no input or output, and reads no clock.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from raftcluster.internal import limits
@@ -72,6 +73,8 @@ class AlarmTracker:
         self._me = me
         self._started = now
         self._now = now
+        self._running_since = now
+        """The node has not stood still since this time."""
         self.ledger = AlarmLedger()
         self.ledger.merge(stored)
         self.alarms = self.ledger.raised()
@@ -139,6 +142,7 @@ class AlarmTracker:
         """Update the alarms and the report from a new sample. Return the changes that this node has to announce."""
         before = self._now
         self._now = now
+        sample = self._without_own_pause(sample, before)
 
         # Sort the peers by their signs of life.
         peers = sample.names.keys() - {self._me}
@@ -197,6 +201,17 @@ class AlarmTracker:
     def lately_linked(self) -> set[str]:
         """Return the peers that have had a link within about `DOWN_SECONDS`. Any thread may call this."""
         return set(self._linked)
+
+    def _without_own_pause(self, sample: NodeSample, before: float) -> NodeSample:
+        """Return the sample, in which a write has waited only for as long as this node has been running.
+
+        A process that is paused during a write cannot tell when the disk has answered.
+        """
+        if self._now - before > ALARM_STALL_SECONDS:
+            self._running_since = self._now
+        if ("storage", sample.name) in self.alarms:
+            return sample
+        return replace(sample, disk_wait=min(sample.disk_wait, self._now - self._running_since))
 
     def _note_links(self, sample: NodeSample, before: float) -> None:
         """Note the present links, and forget old links and messages. `before` is the time of the last step."""
