@@ -17,10 +17,28 @@ from raftcluster.cli.log_writer import LogWriter
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
+_SECTIONS = {
+    "Common options": "--policy --web --alarm-command --app",
+    "Mail": "--files --quarantine --release --quarantine-size --deadline --nameserver",
+    "Access for other users and programs": "--workers --workers-group --read-group --change-group",
+    "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-firewall --no-mail",
+}
+"""The help shows these options under these headings, and all others after them."""
+_DETAILS = """\
+An option overrides its variable, and an empty variable counts as unset. A misspelt variable raises the alarm
+`variables`.
+
+At its start, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
+stops, it hands over the leadership if it is the leader. If it is one of two voters, it also gives up its vote until it
+is back.
+"""
 
 
-class _WithVariables(click.Command):
-    """A command that reads each option from a variable, too: --log-level from RAFTCLUSTER_LOG_LEVEL."""
+class _Serve(click.Command):
+    """A command whose help has sections, and which reads each option from a variable, too.
+
+    For example, --log-level is read from RAFTCLUSTER_LOG_LEVEL.
+    """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -29,8 +47,17 @@ class _WithVariables(click.Command):
             option.envvar = f"RAFTCLUSTER_{option.name}".upper()
             option.show_envvar = True
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write one list for each section."""
+        rows = {each.opts[0]: row for each in self.get_params(ctx) if (row := each.get_help_record(ctx))}
+        for title, flags in _SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([rows.pop(flag) for flag in flags.split()])
+        with formatter.section("Other options"):
+            formatter.write_dl(list(rows.values()))
 
-@click.command(cls=_WithVariables)
+
+@click.command(cls=_Serve, epilog=_DETAILS)
 @app_option
 @click.option(
     "--policy",
@@ -148,13 +175,8 @@ def serve(
 ) -> None:
     """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
 
-    At its start, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
-    stops, it hands over the leadership if it is the leader. If it is one of two voters, it also gives up its vote until
-    it is back.
-
-    You can set each option with an environment variable instead. The systemd service reads these variables from
-    /etc/default/raftcluster. An option overrides its variable, and an empty variable counts as unset. A misspelt
-    variable raises the alarm `variables`.
+    Most hosts need no option. Each option has an environment variable, which the systemd service reads from
+    /etc/default/raftcluster.
     """
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)

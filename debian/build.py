@@ -20,7 +20,7 @@ from pathlib import Path
 # The checkout comes last: its raftcluster.egg-info must not hide the installed metadata, which `artefact` reads.
 sys.path.append(str(Path(__file__).parents[1]))
 
-from docs.generators import man_pages
+from docs.generators import man_pages, reference
 from docs.site import contents
 from raftcluster import native
 from raftcluster.cli.main import main
@@ -100,6 +100,7 @@ def _add_documents(tree: Path, pushed: Artefact) -> None:
     _write(docs / "copyright", COPYRIGHT)
     _write(docs / "changelog.gz", (ROOT / "CHANGELOG.md").read_text())
     _write(docs / "changelog.Debian.gz", _changelog(pushed))
+    reference.write()
     for path in [*contents.own_files(), *contents.linked_paths()]:
         if (ROOT / path).is_dir():
             (docs / path).mkdir(parents=True, exist_ok=True)

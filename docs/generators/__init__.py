@@ -1,1 +1,1 @@
-"""Generators of the pages that are made from the code: `python -m docs.generators.NAME --write`."""
+"""Generators of the pages that are made from the code: `./run docs`."""

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import click
 
-from docs.generators.cli_page import commands
+from docs.generators.cli_page import commands, description
 from raftcluster.hosts.installation.paths import DIRECTORY, FILES, MARKS, OPTIONS
 from raftcluster.internal.version import VERSION
 
@@ -47,7 +47,7 @@ def _page(context: click.Context, day: date) -> Iterator[str]:
     yield ".SH SYNOPSIS"
     yield f"\\fB{_escaped(_words(context))}\\fR {_escaped(' '.join(context.command.collect_usage_pieces(context)))}"
     yield ".SH DESCRIPTION"
-    yield from _description(context.command.help or "")
+    yield from _description(description(context.command))
     yield ".SH OPTIONS"
     yield from _options(context)
     if children := _children(context):

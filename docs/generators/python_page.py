@@ -1,4 +1,4 @@
-"""Generates the Python reference from the docstrings: `python -m docs.generators.python_page --write`.
+"""Generates the Python reference from the docstrings.
 
 docs/reference/python.md lists the areas and their names, and docs/reference/python/ has one page for each area.
 """
@@ -6,7 +6,6 @@ docs/reference/python.md lists the areas and their names, and docs/reference/pyt
 from __future__ import annotations
 
 import ast
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -22,7 +21,23 @@ FOLDER = INDEX.with_suffix("")
 HEADER = """# Python reference
 
 Look up a class or a function of the library here. If you are new to the library, start with
-[the tutorial](../python/tutorial.md).
+[the tutorial](../python/tutorial.md)."""
+FIRST_NAMES = {
+    "init": "Create the data directory of a cluster's first node.",
+    "join": "Create the data directory of a further node.",
+    "Node": "Run a node inside your program.",
+    "Worker": "Use the node of this host from another process.",
+    "objects.Replicated": "Write a class whose state is the same on every node.",
+    "objects.command": "Mark a method that changes this state.",
+    "objects.Table": "Keep many rows in such a class.",
+    "objects.Dict": "Share a dictionary without writing a class.",
+    "objects.Queue": "Share work between hosts.",
+    "Greylist": "Check a mail.",
+    "RaftclusterError": "Catch every error of the library.",
+    "testing.Cluster": "Run several nodes in a test.",
+}
+"""Most programs need only these names. Each has what it is for."""
+NOTATION = """## Notation
 
 * Names are relative to the package `raftcluster`: `objects.Queue` is `raftcluster.objects.Queue`.
 * A name that begins with `node.` is an attribute of a `Node`.
@@ -30,7 +45,7 @@ Look up a class or a function of the library here. If you are new to the library
 * A lower-case name after "see" is a module. The docstring of that module has the details.
 * A method that is listed under "For asyncio" is the awaitable form of the method without the first `a`.
 
-These pages are generated from the docstrings by `python -m docs.generators.python_page --write`."""
+These pages are generated from the docstrings by `./run docs`."""
 
 
 @dataclass(frozen=True)
@@ -408,13 +423,18 @@ def _area_page(area: Area) -> str:
     return _joined([f"# Python reference: {area.title}", opening, *entries])
 
 
+def _links(area: Area) -> dict[str, str]:
+    """Return the link from the overview to each name of an area."""
+    anchors = Anchors()
+    return {name: f"[`{name}`]({FOLDER.name}/{area.page}.md#{anchors.add(name)})" for name in area.names.split()}
+
+
 def _index() -> str:
-    parts = [HEADER]
+    links = {name: link for area in AREAS for name, link in _links(area).items()}
+    rows = [f"| {links[name]} | {purpose} |" for name, purpose in FIRST_NAMES.items()]
+    parts = [HEADER, "## What most programs need", "\n".join(["| name | use |", "|---|---|", *rows]), NOTATION]
     for area in AREAS:
-        target = f"{FOLDER.name}/{area.page}.md"
-        anchors = Anchors()
-        links = [f"[`{name}`]({target}#{anchors.add(name)})" for name in area.names.split()]
-        parts += [f"## {area.title}", area.purpose, ",\n".join(links)]
+        parts += [f"## {area.title}", area.purpose, ",\n".join(_links(area).values())]
     return _joined(parts)
 
 
@@ -425,20 +445,3 @@ def _joined(parts: list[str]) -> str:
 def pages() -> dict[Path, str]:
     """Return the text of each file of the reference."""
     return {INDEX: _index()} | {FOLDER / f"{area.page}.md": _area_page(area) for area in AREAS}
-
-
-def write() -> None:
-    """Write the reference, and delete the pages of areas that no longer exist."""
-    texts = pages()
-    FOLDER.mkdir(exist_ok=True)
-    for outdated in set(FOLDER.glob("*.md")) - set(texts):
-        outdated.unlink()
-    for file, text in texts.items():
-        file.write_text(text)
-
-
-if __name__ == "__main__":
-    if sys.argv[1:] == ["--write"]:
-        write()
-    else:
-        sys.exit("usage: python -m docs.generators.python_page --write")

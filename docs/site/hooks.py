@@ -18,6 +18,7 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 from pygments.lexers import find_lexer_class_for_filename
 
+from docs.generators import reference
 from docs.generators.anchors import Anchors
 from docs.site.contents import DOCS, LINK, ROOT, entries, is_in_manual, linked_paths, target
 
@@ -39,6 +40,11 @@ if (location.protocol === "file:") {
 """
 UNUSED_ASSETS = re.compile(r"assets/javascripts/lunr/.*|assets/.*\.map")
 """The theme's search for other languages than English, and its source maps."""
+
+
+def on_startup(command: str, dirty: bool) -> None:
+    """Write the pages that are made from the code."""
+    reference.write()
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:

@@ -5,7 +5,7 @@ on this node, or what this node saw happen to the cluster. Its fields are names,
 They never hold a key, a token's secret, a configuration value, or anything of a message, because records may be sent
 anywhere.
 
-`python -m docs.generators.events_page --write` generates `docs/reference/events.md` from this file and from the kinds
+`./run docs` generates `docs/reference/events.md` from this file and from the kinds
 that the mail extensions add.
 """
 

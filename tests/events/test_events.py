@@ -19,7 +19,6 @@ from typing import Any
 
 import pytest
 
-from docs.generators import events_page
 from raftcluster.events import log
 from raftcluster.events.catalogue import SEVERITIES, Event
 from raftcluster.events.log import EventLog
@@ -45,10 +44,6 @@ def test_the_catalogue_is_consistent() -> None:
         assert each.severity in SEVERITIES and each.meaning, each.name
         assert len(set(each.fields)) == len(each.fields), each.name
         assert all(re.fullmatch(r"[a-z][a-z_]{0,40}", name) for name in each.fields), each.name
-
-
-def test_the_documentation_of_events_is_current() -> None:
-    assert events_page.PAGE.read_text() == events_page.page(), "run: python -m docs.generators.events_page --write"
 
 
 def test_every_event_that_the_library_records_is_in_the_catalogue() -> None:

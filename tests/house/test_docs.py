@@ -5,12 +5,14 @@ from __future__ import annotations
 import importlib
 import inspect
 import re
+from functools import cache
 from operator import attrgetter
+from pathlib import Path
 
 import click
 import pytest
 
-from docs.generators import cli_page, exit_codes_page, logs_page, python_page, settings_page
+from docs.generators import cli_page, exit_codes_page, python_page, reference, settings_page
 from docs.generators.anchors import Anchors
 from raftcluster import errors
 from raftcluster.errors import RaftclusterError
@@ -23,10 +25,12 @@ from tests.support.import_rules import module_name
 DOCS = sorted(path for path in checkout.files() if path.suffix == ".md")
 
 
-def test_exit_codes_are_documented_as_they_are() -> None:
-    assert exit_codes_page.PAGE.read_text() == exit_codes_page.page(), (
-        "run: python -m docs.generators.exit_codes_page --write"
-    )
+built_pages = cache(reference.built_pages)
+
+
+def test_the_committed_pages_of_the_reference_agree_with_the_code() -> None:
+    pages = reference.committed_pages()
+    assert {file: file.read_text() for file in pages} == pages, "run: ./run docs"
 
 
 def test_error_codes_are_unique() -> None:
@@ -38,11 +42,6 @@ def test_error_codes_are_unique() -> None:
 @pytest.mark.parametrize("error", [errors.Damaged, errors.OtherCluster, errors.Removed, errors.NotRunning], ids=str)
 def test_exit_codes_that_a_script_acts_upon_mean_one_thing(error: type[RaftclusterError]) -> None:
     assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
-
-
-def test_the_commands_are_documented_as_they_are() -> None:
-    main = importlib.import_module("raftcluster.cli.main").main
-    assert cli_page.PAGE.read_text() == cli_page.page(main), "run: python -m docs.generators.cli_page --write"
 
 
 def test_an_option_of_several_commands_is_explained_once_unless_its_meaning_differs() -> None:
@@ -60,22 +59,13 @@ def test_the_reference_names_the_commands_without_json() -> None:
     assert f"All commands but {' and '.join(without)} have `--json`" in cli_page.HEADER
 
 
-def test_the_configuration_is_documented_as_it_is() -> None:
-    assert settings_page.PAGE.read_text() == settings_page.page(), (
-        "run: python -m docs.generators.settings_page --write"
-    )
-
-
-def test_the_mail_log_is_documented_as_it_is() -> None:
-    assert logs_page.PAGE.read_text() == logs_page.page(), "run: python -m docs.generators.logs_page --write"
+def test_every_field_of_the_mail_log_says_what_it_is() -> None:
     for kind in (MailLogEntry, MailLogSettings):
         meanings = settings_page.meanings(kind)
         assert list(meanings) == list(inspect.get_annotations(kind)) and all(meanings.values())
 
 
 def test_the_python_names_are_documented_as_they_are() -> None:
-    written = {file: file.read_text() for file in [python_page.INDEX, *python_page.FOLDER.iterdir()]}
-    assert written == python_page.pages(), "run: python -m docs.generators.python_page --write"
     assert list(python_page.undocumented()) == []
     assert list(python_page.unknown_arguments()) == []
 
@@ -123,13 +113,15 @@ def test_commands_in_documents_exist(document: str) -> None:
 def test_links_between_documents_lead_somewhere(document: str) -> None:
     here = checkout.ROOT / document
     targets = re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)", here.read_text())
-    assert [path for path, _ in targets if not (here.parent / path).exists()] == []
-    headings = [
-        (path, anchor, anchors((here.parent / path if path else here).read_text()))
-        for path, anchor in targets
-        if anchor
-    ]
-    assert [f"{path}#{anchor}" for path, anchor, known in headings if anchor not in known] == []
+    assert [link for link in targets if not _leads_somewhere(here, *link)] == []
+
+
+def _leads_somewhere(page: Path, path: str, anchor: str) -> bool:
+    target = (page.parent / path if path else page).resolve()
+    built = built_pages().get(target) if "reference" in target.parts else None
+    if not built and not target.exists():
+        return False
+    return not anchor or anchor in anchors(built or target.read_text())
 
 
 def anchors(text: str) -> set[str]:
@@ -163,9 +155,9 @@ def test_every_verb_of_run_leads_somewhere() -> None:
 
 def test_every_verb_of_run_is_in_its_help() -> None:
     script = (checkout.ROOT / "run").read_text()
-    verbs = re.findall(r"^    ([a-z0-9]+)\)$", script, re.MULTILINE)
+    verbs = re.findall(r"^    ([a-z0-9-]+)\)$", script, re.MULTILINE)
     assert len(verbs) >= 10
-    assert [verb for verb in verbs if f"\n./run {verb} " not in script] == []
+    assert [verb for verb in verbs if f"\n  {verb} " not in script] == []
 
 
 def _names_command(words: str, known: set[str]) -> bool:

@@ -9,7 +9,7 @@ The syslog message follows RFC 5424, 6; its text is the CEF line in UTF-8 withou
 CEF expect. The entry's number is in `meta sequenceId`, which wraps at 2147483647 (7.3.1), and unwrapped in an element
 of this project.
 
-`docs/reference/mail-log.md` is generated from the tables: `python -m docs.generators.logs_page --write`. Pure.
+`docs/reference/mail-log.md` is generated from the tables: `./run docs`. Pure.
 """
 
 from __future__ import annotations

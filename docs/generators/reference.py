@@ -1,0 +1,33 @@
+"""All pages of the reference that are made from the code.
+
+The short ones are committed, so that a reader of the repository has them. The long ones, about the commands and the
+Python names, are ignored by git. The site and the Debian package write all of them before they are built.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from docs.generators import cli_page, events_page, exit_codes_page, logs_page, python_page, settings_page
+from raftcluster.cli.main import main
+
+
+def committed_pages() -> dict[Path, str]:
+    """Return the text of each short page."""
+    return {module.PAGE: module.page() for module in (events_page, exit_codes_page, logs_page, settings_page)}
+
+
+def built_pages() -> dict[Path, str]:
+    """Return the text of each long page."""
+    return {cli_page.PAGE: cli_page.page(main)} | python_page.pages()
+
+
+def write() -> None:
+    """Write the pages that have changed, and delete those of areas that no longer exist."""
+    texts = committed_pages() | built_pages()
+    python_page.FOLDER.mkdir(exist_ok=True)
+    for outdated in set(python_page.FOLDER.glob("*.md")) - set(texts):
+        outdated.unlink()
+    for file, text in texts.items():
+        if not file.exists() or file.read_text() != text:
+            file.write_text(text)

@@ -1,0 +1,1 @@
+"""The tests of what has changed, for `./run check`."""
