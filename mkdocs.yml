@@ -14,8 +14,11 @@ validation:
 exclude_docs: |
   /generators/
   /site/
+# Released versions name the two pages, which only lead on.
 not_in_nav: |
   /repository/
+  /cluster/alarms.md
+  /mail/report.md
 
 hooks:
   - docs/site/hooks.py
@@ -73,80 +76,55 @@ nav:
       - mail/moving-in.md
       - mail/greylisting.md
       - mail/lists.md
-      - mail/spf.md
-      - mail/report.md
-      - mail/mail-log.md
       - mail/shared-tables.md
       - mail/quarantine.md
       - mail/held-mail.md
-      - mail/quarantine-storage.md
-      - mail/help-desk.md
-      - mail/troubleshooting.md
+      - mail/mail-log.md
   - Cluster:
-      - Build it:
-          - cluster/sizing.md
-          - cluster/install.md
-          - cluster/forming.md
-          - cluster/setup.md
-          - cluster/roster.md
-          - cluster/ansible.md
-          - cluster/containers.md
-          - cluster/network.md
-          - cluster/two-hosts.md
-          - cluster/observers.md
-      - Run it:
-          - cluster/members.md
-          - cluster/leader.md
-          - cluster/certificates.md
-          - cluster/time.md
-          - cluster/access.md
-          - cluster/alarms.md
-          - cluster/monitoring.md
-          - cluster/audit.md
-          - cluster/backup.md
-          - cluster/upgrade.md
-      - Repair or end it:
-          - cluster/troubleshooting.md
-          - cluster/repair.md
-          - cluster/recover.md
-          - cluster/destroy.md
+      - cluster/sizing.md
+      - cluster/install.md
+      - cluster/forming.md
+      - cluster/roster.md
+      - cluster/members.md
+      - cluster/two-hosts.md
+      - cluster/monitoring.md
+      - cluster/backup.md
+      - cluster/upgrade.md
+      - cluster/troubleshooting.md
+      - cluster/repair.md
   - Python:
-      - Replicated objects:
-          - python/tutorial.md
-          - python/ready-made.md
-          - python/queue.md
-          - python/tables.md
-          - python/commands.md
-          - python/watching.md
-          - python/batches.md
-          - python/asyncio.md
-          - python/changing-a-class.md
-          - python/testing.md
-          - python/examples.md
-      - A node in your program:
-          - python/embed.md
-          - python/workers.md
-          - python/configuration.md
-          - python/leases.md
-          - python/notifications.md
-          - python/mail.md
-          - python/extensions.md
-          - python/status-page.md
-          - python/state-machines.md
+      - python/tutorial.md
+      - python/your-own-class.md
+      - python/ready-made.md
+      - python/queue.md
+      - python/changing-a-class.md
+      - python/testing.md
+      - python/embed.md
+      - python/configuration.md
+      - python/mail.md
+      - python/extensions.md
   - Background:
       - background/guarantees.md
       - background/security.md
       - background/performance.md
-      - background/replay.md
   - Reference:
       - reference/cli.md
       - reference/settings.md
       - reference/alarms.md
+      - reference/limits.md
+      - reference/exit-codes.md
+      - reference/json.md
+      - reference/metrics.md
       - reference/events.md
       - reference/mail-log.md
-      - reference/exit-codes.md
+      - reference/imports.md
+      - reference/quarantine.md
+      - reference/network.md
       - reference/data-directory.md
-      - reference/limits.md
+      - reference/classes.md
+      - reference/batches.md
+      - reference/state-machines.md
+      - reference/hooks.md
       - Python:
           - Overview: reference/python.md
           - Replicated objects: reference/python/objects.md

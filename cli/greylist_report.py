@@ -37,7 +37,7 @@ def report(
     host. It is made from the mail logs of all members. If a member does not answer, the report says so, and the exit
     code is 5.
 
-    See docs/mail/report.md in the manual.
+    See docs/mail/mail-log.md in the manual.
     """
     if html == "-" and output.is_json():
         raise click.UsageError("--json and --html cannot both be printed: give --html a FILE")

@@ -57,7 +57,7 @@ def audit(limit: int) -> None:
     "--format",
     "form",
     type=click.Choice(["postgrey", "postgreyreport"], case_sensitive=False),
-    help="Print lines as postgrey logs them, or as input for postgreyreport. See docs/mail/report.md.",
+    help="Print lines as postgrey logs them, or as input for postgreyreport. See docs/mail/mail-log.md.",
 )
 @click.option("--client", type=to_client, metavar="TEXT", help="Only clients with this address, network or host name.")
 @click.option(

@@ -2,7 +2,7 @@
 
 python examples/recipient_limit.py DIR --help
 
-DIR is the host's data directory; docs/python/examples.md has the steps and main.cf.
+DIR is the host's data directory; examples/README.md has the steps and main.cf.
 `serve` has the node, and starts worker processes that share one listening socket and answer Postfix.
 """
 

@@ -1,4 +1,4 @@
 """A seeded day of mail, replayed to raftcluster and to postgrey.
 
-Begin reading with `traffic.py`. The results are in docs/background/replay.md.
+Begin reading with `traffic.py`. The results are in README.md in this folder.
 """

@@ -1,6 +1,6 @@
 """Retry schedules: the seconds from a message's first attempt to each retry.
 
-docs/background/replay.md names the sources.
+README.md in this folder names the sources.
 """
 
 from __future__ import annotations

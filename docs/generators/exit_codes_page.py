@@ -23,7 +23,8 @@ and as `error.code` in Python.
 | 2 | | | The command line is wrong. Nothing was tried. |
 """
 FOOTER = """
-`raftcluster health` is an exception: it uses the [exit codes of monitoring plugins](../cluster/alarms.md#health-check).
+`raftcluster health` is an exception: it uses the
+[exit codes of monitoring plugins](../cluster/monitoring.md#health-check).
 
 In a source checkout, `./run` exits with 3 if root has to install packages first.
 

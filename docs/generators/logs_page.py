@@ -64,12 +64,12 @@ rules. A *triplet* is the combination of the client's network, the sender and th
 | `role` | The recipient is a role address, such as `postmaster@`. |
 | `provider` | The client belongs to a known mail provider. |
 | `unsuspicious` | Only suspicious clients are greylisted, and this client is not suspicious. |
-| `spf` | The mail is exempt because of its [SPF result](../mail/spf.md). |
+| `spf` | The mail is exempt because of its [SPF result](../mail/greylisting.md#spf). |
 | the code of an error | This error has kept the cluster from deciding. |
 
 The setting `training` has no reason of its own. A mail that passes only because of that setting has the action
 `Passed`, together with the reason and the `seconds_left` with which it would have been deferred. Only the
-[report and postgrey's format](../mail/report.md) show such a mail with the reason `training`.
+[report and postgrey's format](../mail/mail-log.md#the-greylisting-report) show such a mail with the reason `training`.
 
 ## Settings
 

@@ -113,7 +113,7 @@ AREAS = (
         page="state-machines",
         title="State machines",
         purpose="Use these names to write a state machine, the layer below replicated objects.",
-        guide="[the guide to state machines](../../python/state-machines.md)",
+        guide="[the guide to state machines](../state-machines.md)",
         names="StateMachine ReadTables Tables Host",
     ),
     Area(
@@ -201,7 +201,7 @@ AREAS = (
         page="repeatable-changes",
         title="Repeatable changes",
         purpose="Use these functions to find out whether a change has already been made.",
-        guide="[the guide to Ansible](../../cluster/ansible.md)",
+        guide="[the guide to Ansible](../../../examples/ansible/README.md)",
         names="existing_node has_settings has_value listed_patterns missing_patterns",
     ),
     Area(
@@ -215,7 +215,7 @@ AREAS = (
         page="installation",
         title="Installation over SSH",
         purpose="Use these names to install, upgrade and remove raftcluster on other hosts.",
-        guide="[the guide to setting up hosts](../../cluster/setup.md)",
+        guide="[the guide to setting up hosts](../../cluster/forming.md#over-ssh)",
         names="""
             setup install upgrade uninstall artefact installed_artefact Artefact Way Pushed PushFailed Login HostKey
             Report ChecksFailed

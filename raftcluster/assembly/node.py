@@ -58,7 +58,7 @@ class NodeSettings(TypedDict, total=False):
     outlet: SystemLog | None
     nft: Nft | None
     alarm_command: str | None
-    """A shell command that one member runs when an alarm begins or ends; see docs/cluster/alarms.md."""
+    """A shell command that one member runs when an alarm begins or ends; see docs/cluster/monitoring.md."""
     files: str | os.PathLike[str] | None
     """The folder to which the shared files are written; see docs/mail/shared-tables.md. An arbiter writes none."""
     roster: Roster | None

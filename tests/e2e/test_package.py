@@ -57,7 +57,7 @@ def test_man_finds_the_page_of_each_command(unpacked: Path) -> None:
 def test_the_pages_that_messages_name_are_in_the_package(unpacked: Path) -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY).values())
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
-    assert "docs/mail/report.md" in named
+    assert "docs/mail/mail-log.md" in named
     assert [path for path in named if not (unpacked / MANUAL / path).is_file()] == []
 
 

@@ -38,7 +38,7 @@ class Mx:
         self._hosts, self._number, self._stack = hosts, number, stack
         self.node = RaftNode(hosts, number, folder)
         self._program = [sys.executable, str(checkout.ROOT / "examples/recipient_limit.py"), str(self.node.directory)]
-        (lines,) = re.findall(r"```\n(smtpd_[^`]*)```", (checkout.ROOT / "docs/python/examples.md").read_text())
+        (lines,) = re.findall(r"```\n(smtpd_[^`]*)```", (checkout.ROOT / "examples/README.md").read_text())
         patient = "smtpd_error_sleep_time = 0\nsmtpd_soft_error_limit = 1000\nsmtpd_hard_error_limit = 1000\n"
         self.postfix = Postfix(hosts, number, system_log, "permit", main=lines + patient)
         stack.callback(self.postfix.close)

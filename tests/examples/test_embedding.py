@@ -22,7 +22,7 @@ import pytest
 
 from raftcluster import Node, testing
 from raftcluster.errors import Rejected
-from tests.support.checkout import ROOT
+from tests.support import python_pages
 from tests.support.clusters import Cluster
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
@@ -42,12 +42,8 @@ def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
-def text_of(page: str) -> str:
-    return (ROOT / "docs" / "python" / f"{page}.md").read_text()
-
-
 def programs(page: str) -> list[str]:
-    return re.findall(r"^```python\n(.*?)^```", text_of(page), re.MULTILINE | re.DOTALL)
+    return re.findall(r"^```python\n(.*?)^```", python_pages.text(page), re.MULTILINE | re.DOTALL)
 
 
 def program(page: str, part: str) -> str:
@@ -131,7 +127,7 @@ def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
     visits, run_node, shop = programs("workers")
-    (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", text_of("workers"))
+    (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", python_pages.text("workers"))
     (port,) = free_ports(1)
     monkeypatch.chdir(tmp_path)
     Path("run_node.py").write_text(run_node.replace("9777", str(port)))

@@ -171,16 +171,6 @@ def test_the_index(load: Load) -> None:
     assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
 
 
-def test_the_list(load: Load) -> None:
-    page = load("tables")
-    journal = page.Journal(ObjectHost(page.Journal))
-    for line in "abc":
-        journal.append(line)
-    assert journal.pop() == "c"
-    journal.append("d")
-    assert list(journal.lines.values(start=1)) == ["b", "d"]
-
-
 def test_a_seat_and_a_repeated_call_count_once(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
     page = load("commands")
     node = start(page.Seats, limits.Limits)[0]

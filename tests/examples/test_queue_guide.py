@@ -10,7 +10,7 @@ import pytest
 from tests.objects.hosts import ObjectHost
 from tests.support import python_pages
 
-WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE, WHILE_WAITING = python_pages.blocks("queue")
+WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE = python_pages.blocks("queue")
 
 
 def run(source: str, names: dict[str, Any]) -> None:
@@ -80,15 +80,6 @@ def test_an_event_gets_one_job_in_a_day(guide: dict[str, Any]) -> None:
     assert len(webhooks) == 0
     host.advance(86400)
     assert webhooks.send(event, "/paid") == 2
-
-
-def test_a_job_is_ignored_only_while_the_same_job_waits(guide: dict[str, Any]) -> None:
-    run(ONLY_ONCE + WHILE_WAITING, guide)
-    jobs = guide["Reindexing"](ObjectHost(guide["Reindexing"]))
-    assert [jobs.request(folder) for folder in ("inbox", "sent", "inbox")] == [1, 2, 1]
-    assert jobs.get(wait=0).item == "inbox"
-    assert jobs.request("inbox") == 3
-    assert jobs.request("sent") == 2
 
 
 def test_a_slow_consumer_removes_the_item_of_the_second_consumer(guide: dict[str, Any]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import importlib
-import re
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -19,14 +18,14 @@ from examples.watchdog import Jobs, Watchdog
 from raftcluster import Client, Migration, Node, NodeHealth, Rejected
 from raftcluster.server.call_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support import python_pages
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 SOURCE = (ROOT / "examples" / "watchdog.py").read_text()
-PAGE = (ROOT / "docs" / "python" / "extensions.md").read_text()
-EXCERPT, SERVICE, MIGRATION, RESTORE, TEST = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+EXCERPT, SERVICE, MIGRATION, RESTORE, TEST = python_pages.blocks("extensions")
 PUBLIC = {"raftcluster", "raftcluster.extension", "raftcluster.objects"}
 
 

@@ -191,3 +191,16 @@ def test_functions_in_the_architecture_exist() -> None:
                     missing.append(f"{file}: {name}")
     assert missing == []
     assert seen
+
+
+def test_the_pages_that_the_code_names_exist() -> None:
+    sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())
+    named = {"docs/cluster/alarms.md", "docs/mail/report.md"}  # Released versions name these.
+    named |= set(re.findall(r"docs/[\w/-]+\.md", sources))
+    assert sorted(named - set(map(str, DOCS))) == []
+
+
+def test_only_the_page_on_upgrades_speaks_of_other_releases() -> None:
+    release = re.compile(r"(release|version|raftcluster|runs?)\s+0\.\d\b(?! ?s\b)", re.IGNORECASE)
+    pages = [page for page in DOCS if page.parts[0] == "docs" and page.parts[1] != "contributing"]
+    assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == ["upgrade.md"]

@@ -1,4 +1,4 @@
-"""Every call on every socket has the rights that docs/cluster/access.md states.
+"""Every call on every socket has the rights that docs/background/security.md states.
 
 The kernel's word on the client's user is replaced here. tests/e2e/test_operators.py has real users.
 """

@@ -116,7 +116,7 @@ def test_rules_dashboard_and_manual_have_the_metrics_that_exist(web: WebClient) 
     rules, dashboard = (CliRunner().invoke(main, ["web", name]).stdout for name in ("rules", "dashboard"))
     assert json.loads(dashboard)["panels"] and "- alert:" in rules
     assert set(re.findall(r"raftcluster_(\w+?)(?:_bucket)?\b", rules + dashboard)) <= served
-    assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/cluster/monitoring.md").read_text()))
+    assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
 
 
 def test_rules_and_dashboard_have_those_of_the_mail_features_in_their_released_places() -> None:

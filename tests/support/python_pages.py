@@ -10,10 +10,30 @@ from tests.support.checkout import ROOT
 PAGES = ("ready-made", "queue", "tables", "commands", "watching", "batches", "asyncio", "changing-a-class")
 """The pages whose programs continue each other. They may import the tutorial's `limits.py`, and use an open `node`."""
 
+_PARTS = {
+    "tables": ("python/your-own-class", "## Tables", "## Commands and reads"),
+    "commands": ("python/your-own-class", "## Commands and reads", None),
+    "ready-made": ("python/ready-made", "", "## Watching a table"),
+    "watching": ("python/ready-made", "## Watching a table", None),
+    "embed": ("python/embed", "", "## Worker processes"),
+    "workers": ("python/embed", "## Worker processes", "## asyncio"),
+    "asyncio": ("python/embed", "## asyncio", None),
+    "configuration": ("python/configuration", "", "## Leases"),
+    "leases": ("python/configuration", "## Leases", "## Notifications"),
+    "notifications": ("python/configuration", "## Notifications", None),
+    "extensions": ("python/extensions", "", "## The status page"),
+    "status-page": ("python/extensions", "## The status page", None),
+    "batches": ("reference/batches", "", None),
+    "state-machines": ("reference/state-machines", "", None),
+}
+"""The tests treat each of these parts as a page. It has its file, its first heading, and the heading after its end."""
+
 
 def text(page: str) -> str:
-    """Return the Markdown of a page, whose name is given without `.md`."""
-    return (ROOT / "docs" / "python" / f"{page}.md").read_text()
+    """Return the Markdown of one of `_PARTS`, or of a page in docs/python/, whose name is given without `.md`."""
+    file, first, after = _PARTS.get(page, (f"python/{page}", "", None))
+    whole = (ROOT / "docs" / f"{file}.md").read_text()
+    return whole[whole.index(first) : whole.index(after) if after else None]
 
 
 def blocks(page: str, language: str = "python") -> list[str]:

@@ -42,7 +42,7 @@ class MailLogSettings:
     export_name: str = ""
     """For `tls`: the name in the receiver's certificate, if it is not HOST."""
     export_format: str = "cef"
-    """`cef`, or `postgrey` for [programs that read its log](../mail/report.md#programs-that-read-postgreys-log)."""
+    """`cef`, or `postgrey` for [programs that read its log](../mail/mail-log.md#programs-that-read-postgreys-log)."""
 
     def __post_init__(self) -> None:
         for field in fields(self):

@@ -51,7 +51,7 @@ def greylist_report(
         limit: The length of each ranking.
 
     Returns:
-        The report as plain data. docs/mail/report.md has the keys.
+        The report as plain data. docs/reference/json.md has the keys.
 
     Raises:
         Rejected: The period or the limit is wrong.

@@ -1,4 +1,4 @@
-"""The keys of the report, for the terminal, the page and JSON alike; docs/mail/report.md explains them."""
+"""The keys of the report, for the terminal, the page and JSON alike; docs/reference/json.md explains them."""
 
 from typing import Final, Literal, TypedDict, get_args
 

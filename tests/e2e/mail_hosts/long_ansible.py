@@ -23,7 +23,7 @@ from tests.e2e.site import KEYS, Site, bare
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
-PAGE = ROOT / "docs" / "cluster" / "ansible.md"
+PAGE = ROOT / "examples" / "ansible" / "README.md"
 FOLDER = "/root/play"
 MAIN_CF = """
 compatibility_level = 3.6
