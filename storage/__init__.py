@@ -1,6 +1,6 @@
 """Stores a node's replicated log and the tables of its state machines durably, in the node's data directory.
 
-These are the rules of durability:
+Each submission to the log gets a number, its *ticket*. These are the rules of durability:
 
 * A log record survives a power failure once its ticket is reported. Records become durable in the order of submission,
   so a crash keeps a prefix of them. Only the last, unfinished write may be torn; it is removed when the log is opened.

@@ -15,19 +15,22 @@ from raftcluster.native import kernel
 _PATTERNS: Final = tuple(
     1 << (n & 7) | 1 << 8 + (n >> 3 & 7) | 1 << 16 + (n >> 6 & 7) | 1 << 24 + (n >> 9) for n in range(4096)
 )
-"""All words with one bit in each byte."""
+"""All words of 32 bits that have one bit set in each byte. A key's hash chooses one of them."""
 
 
 @kernel
 class BloomFilter:
-    """Thread: one adds, any may read and finds the keys that were added before."""
+    """Remembers a set of keys approximately: it may report a key that is absent, but never misses one.
+
+    One thread adds keys. Any thread may read, and finds the keys that were added before.
+    """
 
     def __init__(self, keys: int, bits_per_key: int) -> None:
         """With `keys` added, about 5 % of absent keys are false positives with 8 bits per key, and 1 % with 16."""
         words = 1 << ((keys * bits_per_key - 1) // 32).bit_length()
         self._words, self._mask = array("I", [0]) * words, words - 1
         self.left = keys
-        """New keys that can still be added before false positives become more frequent."""
+        """The number of new keys that can still be added before false positives become more frequent."""
 
     def add(self, keys: Iterable[bytes]) -> None:
         words, mask, left = self._words, self._mask, self.left

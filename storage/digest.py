@@ -1,4 +1,4 @@
-"""Digests that tell whether two nodes' tables are equal, and about where they differ: one SHA-256 per range of rows.
+"""Computes a SHA-256 for each range of rows, which shows whether and about where two nodes' tables differ.
 
 The keys themselves divide a table: a range ends with each key whose CRC-32 ends in `RANGE_BITS` zero bits, which is one
 in 256. So a different row changes the digest of one range, and a missing or additional row affects two at most. Nodes
@@ -21,24 +21,24 @@ _LENGTHS: Final = Struct(">HI")
 
 
 class Range(NamedTuple):
-    """A range of rows of a table: those after the previous range, up to `last`."""
+    """Describes the rows of a table that come after the previous range, up to the key `last`."""
 
     last: bytes | None
-    """The last key; None for the final range, which every table has and which may be empty."""
+    """The last key of the range. It is None for the final range, which every table has and which may be empty."""
     rows: int
     digest: bytes
     """SHA-256 over the rows in key order, each preceded by the lengths of key and value."""
 
 
 class Ranges:
-    """Divides the rows of one table, added in key order. 1 us a row. Thread: any, one at a time."""
+    """Divides the rows of one table into ranges, and computes their digests. Only one thread at a time may use it."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
         self._rows = 0
 
     def add(self, rows: Iterable[Row]) -> list[Range]:
-        """Add rows; returns the ranges that they complete."""
+        """Add the next rows in key order, and return the ranges that they complete."""
         ended: list[Range] = []
         parts: list[bytes] = []
         lengths = _LENGTHS.pack
@@ -53,10 +53,10 @@ class Ranges:
         return ended
 
     def end(self) -> Range:
-        """The final range."""
+        """Return the final range."""
         return Range(None, self._rows, self._hash.digest())
 
 
 def table_digest(ranges: Iterable[Range]) -> str:
-    """The digest of a table, from all its ranges in order. Hexadecimal."""
+    """Return the hexadecimal digest of a table, given all its ranges in order."""
     return hashlib.sha256(b"".join(each.digest for each in ranges)).hexdigest()

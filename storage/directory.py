@@ -1,4 +1,4 @@
-"""A node's data directory: layout, version and lock; and durable, atomic writes of its files.
+"""Creates, opens and locks a node's data directory, and writes its files durably and atomically.
 
     VERSION        raftcluster-data 2; written last: a directory without it is incomplete
     LOCK           held with flock by the process that uses the directory, and names it
@@ -44,7 +44,7 @@ VERSION: Final = "raftcluster-data 2"
 EVENTS: Final = "events.log"
 BEFORE: Final = "before.json"
 DESTROYED: Final = "destroyed"
-"""The archive of destroyed clusters; see `archive`."""
+"""The name of the folder that keeps the records of destroyed clusters. `archive` says where it is."""
 
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
 _UNFINISHED: Final = {
@@ -59,7 +59,7 @@ _UNFINISHED: Final = {
     "read.sock",
     "change.sock",
 }
-"""Names that an interrupted `create` may leave, or a host that was killed while it waited for its cluster."""
+"""An interrupted `create` may leave these names, and so may a host that is killed while it waits for its cluster."""
 
 _NODE: Final[dict[str, type]] = {
     **dict.fromkeys(("node_id", "name", "cluster_id", "cluster", "founder", "product"), str),
@@ -80,7 +80,7 @@ class DataDirectory:
     """
 
     def __init__(self, path: Path, lock: int | None) -> None:
-        """Use `create`, `open`, `begin` or `look`."""
+        """Do not call this directly, but use `create`, `open`, `begin` or `look`."""
         self.path = path
         self.log = path / "log"
         self.tables = path / "tables"
@@ -96,14 +96,17 @@ class DataDirectory:
 
     @classmethod
     def create(cls, path: str | os.PathLike[str]) -> DataDirectory:
-        """Create the directory, with its parents, and open it. Raises `StorageRefusal` when it is in use or not empty,
-        `MissingPrivilege`, `StorageFull`."""
+        """Create the directory with its parents, and open it.
+
+        Raises `StorageRefusal` if it is in use or not empty, `MissingPrivilege` if this user may not create it, and
+        `StorageFull` if the disk is full.
+        """
         root = Path(path)
         with refusals(root):
             made = [str(each.absolute()) for each in root.parents if not each.exists()]
             before = {"existed": root.exists(), "made": made}
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _check_unused(root)  # before anything is written there
+            _check_unused(root)  # Not even the lock file may be written into a directory that has other content.
             directory = cls(root, _locked(root))
             try:
                 _check_unused(root)  # Another process may have created it meanwhile.
@@ -182,9 +185,9 @@ class DataDirectory:
         forks.release_files(prefixes)
 
     def close(self) -> None:
-        """Unlock the directory. Idempotent."""
+        """Unlock the directory. A further call does no harm."""
         if self._lock is not None:
-            # A process that was forked without Python's knowledge may have it, too.
+            # Closing is not enough: a process that was forked without Python's knowledge may share the descriptor.
             fcntl.flock(self._lock, fcntl.LOCK_UN)
             os.close(self._lock)
             self._lock = None
@@ -200,11 +203,11 @@ class DataDirectory:
                 raise error
 
     def certificates(self, generation: int) -> Path:
-        """The folder of a certificate generation, which may not exist."""
+        """Return the folder of a certificate generation, which may not exist."""
         return self.path / "certificates" / str(generation)
 
     def generations(self) -> list[int]:
-        """The certificate generations that have a folder, ascending."""
+        """Return the certificate generations that have a folder, ascending."""
         return sorted(int(folder.name) for folder in (self.path / "certificates").iterdir() if folder.name.isdecimal())
 
     # --- files
@@ -276,7 +279,7 @@ def _check_unused(root: Path) -> None:
 
 
 def _is_new(root: Path) -> bool:
-    """True when nothing has been written since `create`, except unfinished files."""
+    """Return True if nothing has been written since `create`, except unfinished files."""
     names = own_names(root) - _UNFINISHED - {"VERSION"}
     return all(name.startswith(".") and name.endswith(".new") for name in names) and not any(
         entry for folder in _FOLDERS for entry in (root / folder).iterdir()
@@ -294,7 +297,7 @@ def files_below(folder: Path) -> list[Path]:
     """
 
     def on_error(error: OSError) -> None:
-        if not isinstance(error, FileNotFoundError):  # removed meanwhile
+        if not isinstance(error, FileNotFoundError):  # A folder may have been removed since it was listed.
             raise error
 
     files = []
@@ -321,7 +324,7 @@ def read_file(file: Path) -> bytes:
 
 
 def replace_file(target: Path, data: bytes | bytearray, *, has_failpoints: bool = False) -> None:
-    """Write the file `target`, mode 0600, durably and atomically. Raises `OSError`."""
+    """Write the file `target` durably and atomically, with the mode 0600. Raises `OSError`."""
     temporary = target.with_name(f".{target.name}.new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
@@ -375,7 +378,7 @@ def check_before(before: dict[str, Any], file: Path) -> None:
 
 
 def damaged(file: Path, why: str) -> StorageFailed:
-    """The error for a damaged file."""
+    """Return the error for a damaged file."""
     return StorageFailed(f"{file} is damaged: {why}", subject=str(file), remedy="restore it, or join again")
 
 
@@ -392,7 +395,7 @@ def archive(path: str | os.PathLike[str]) -> Path:
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:
-    """The archives of other data directories beside `path`, without those that other users can write to."""
+    """Return the archives of other data directories beside `path`, without those that other users can write to."""
     root = Path(path).absolute()
     try:
         found = [*root.parent.glob(f"*-{DESTROYED}"), *root.parent.glob(f"*/{DESTROYED}")]

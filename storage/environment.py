@@ -53,7 +53,7 @@ From py-lmdb 3 on, the default format depends on the environment.
 
 
 def database_names(transaction: Transaction) -> list[str]:
-    """The names of the databases that `transaction` sees. LMDB 1.0 stores them with a final NUL."""
+    """Return the names of the databases that `transaction` sees. LMDB 1.0 stores them with a final NUL."""
     return [key.removesuffix(b"\0").decode() for key in transaction.cursor().iternext(keys=True, values=False)]
 
 
@@ -65,7 +65,7 @@ def remove_drafts(path: Path) -> None:
 
 
 def _address_space() -> int:
-    """The limit of this process in bytes; 0 without one."""
+    """Return the limit of this process's address space in bytes, or 0 if it has none."""
     return max(0, resource.getrlimit(resource.RLIMIT_AS)[0])
 
 
@@ -117,12 +117,15 @@ class Environment:
             raise self.refusal(error) from error
 
     def read(self) -> Transaction:
-        """Begin a read transaction on the newest durable state. The caller aborts it. Thread: one at a time."""
+        """Begin a read transaction on the newest durable state.
+
+        The caller must abort the transaction. Only one thread at a time may use it.
+        """
         return self._env.begin()
 
     @contextmanager
     def reading(self) -> Iterator[Transaction]:
-        """A read transaction for the block. Raises `StorageFailed` for damage."""
+        """Yield a read transaction that ends with the block. Raises `StorageFailed` for damaged pages."""
         try:
             with self._env.begin() as transaction:
                 yield transaction
@@ -140,14 +143,14 @@ class Environment:
             raise self.refusal(error) from error
 
     def names(self) -> list[str]:
-        """The names of all databases."""
+        """Return the names of all databases."""
         with self.reading() as transaction:
             return database_names(transaction)
 
     def publish(self) -> None:
         """Let this draft replace the files of the environment at `path`, at once and durably. Both stay open.
 
-        LMDB fills its lock file anew when no process has it open, so a crash between the two renames does no harm.
+        LMDB resets its lock file when no process has it open, so a crash between the two renames does no harm.
         """
         try:
             os.replace(f"{self._data}-lock", self.path / LOCK)
@@ -157,7 +160,7 @@ class Environment:
             raise disk.failed(self.path, f"replacing the files in {self.path} failed: {error.strerror}") from error
 
     def close(self) -> None:
-        """Close it. Idempotent."""
+        """Close the environment. A further call does no harm."""
         self.is_closed = True
         self._env.close()
 
@@ -199,7 +202,7 @@ class Environment:
             os.truncate(self._data, size)
 
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
-        """Translate an error of LMDB, as described above."""
+        """Return this library's error for an error of LMDB. The module's docstring says what each one means."""
         reason = str(error)
         is_unmapped = isinstance(error, lmdb.MemoryError)
         if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (most := _address_space()):

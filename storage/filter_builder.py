@@ -24,7 +24,7 @@ class FilterBuilder:
     """Fills one filter. Until it is complete, the caller must add the keys of each unit to `filter`."""
 
     def __init__(self, empty: BloomFilter, transaction: Transaction, table_runs: Sequence[Database]) -> None:
-        """The keys in the table's runs are added at once, because a sweep may move them behind the reading."""
+        """Add the keys of the table's runs at once, because a sweep may move them to a part that was read already."""
         self.filter = empty
         self._next_key = b"\0"
         for run in table_runs:

@@ -1,4 +1,4 @@
-"""The records of a host's files from its former cluster, such as the envelopes of held mail.
+"""Keeps the records that a host's former cluster had of its files, such as the envelopes of held mail.
 
 A host that rejoins another cluster keeps its files, but that cluster may have no record of the latest ones. So `rejoin`
 saves the rows of each `RecordedFiles.table` with the old data, in a form that can be read without the old tables.

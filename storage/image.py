@@ -1,4 +1,4 @@
-"""The tables as applied up to one log index, for another thread to read while the node goes on.
+"""Shows the tables as they were at one log index, so that another thread can read them while the node goes on.
 
 An image is a snapshot of the store, together with the changes that were not checkpointed when it was taken. The store
 may then be ahead of its reader, by a unit that is durable but not released yet. That does no harm, because applying the
@@ -17,28 +17,32 @@ from typing import Final
 from raftcluster.errors import StorageFailed
 from raftcluster.storage.ports import Changes, Chunk, Row, Snapshot
 
-PIECE_ROWS: Final = 64  # rows of a chunk that are not in the store
+PIECE_ROWS: Final = 64
+"""Changed rows that come after a table's last stored key are yielded in chunks of at most this many."""
 
 
 class Image:
-    """Created by `Overlay.image`. Thread: any, one at a time."""
+    """Holds the tables at one log index. `Overlay.image` creates it. Only one thread at a time may use it."""
 
     def __init__(self, index: int, snapshot: Snapshot | None, layers: Mapping[str, Sequence[Changes]]) -> None:
-        """`layers`: table -> changes, later ones override earlier ones. They must not be modified any more."""
+        """`layers` maps each table to its sets of changes, of which later ones override earlier ones.
+
+        The changes must not be modified any more.
+        """
         self.index = index
         """The log index that the tables have reached."""
         self.read: Counter[str] = Counter()
-        """Table -> rows of the snapshot that have been read."""
+        """Maps each table to the number of rows that have been read from the snapshot."""
         self._snapshot = snapshot
         self._layers = layers
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """Table -> rows of the snapshot, as far as the store counts them."""
+        """Maps each table that the store can count to the number of its rows in the snapshot."""
         return {} if self._snapshot is None else self._snapshot.counts
 
     def close(self) -> None:
-        """Release the snapshot. Idempotent."""
+        """Release the snapshot. A further call does no harm."""
         if self._snapshot is not None:
             self._snapshot.chunks.close()
 
@@ -58,6 +62,7 @@ class Image:
             yield from self._table(table, (), changes[table])
 
     def _table(self, table: str, stored: Iterable[list[Row]], changes: Changes) -> Iterator[Chunk]:
+        """Yield the stored rows of one table in key order, with `changes` applied to them."""
         keys = sorted(changes)
         at = 0
         last = b""

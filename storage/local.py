@@ -1,4 +1,4 @@
-"""Node-local values in an LMDB environment of their own: never in the log, a snapshot or a backup."""
+"""Stores the values that belong to this node alone. They are never in the log, a snapshot or a backup."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ class LocalStore:
 
     @property
     def begun(self) -> bool:
-        """False when nothing was ever stored."""
+        """Return False if nothing was ever stored."""
         return self._opened is not None or (self._path / "data.mdb").exists()
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`, or None."""
+        """Return the value of `key`, or None."""
         with self._lock:
             environment, values = self._open()
             with environment.reading() as transaction:
                 return transaction.get(key, db=values)
 
     def keys(self, prefix: bytes) -> list[bytes]:
-        """The keys that begin with `prefix`, in order."""
+        """Return the keys that begin with `prefix`, in order."""
         with self._lock:
             environment, values = self._open()
             with environment.reading() as transaction:
@@ -57,7 +57,7 @@ class LocalStore:
         self.write({key: value})
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Set these keys, or remove those with None, in one transaction."""
+        """Write `rows` in one transaction. The value None removes its key."""
         with self._lock:
             environment, values = self._open()
             with environment.write() as transaction:
@@ -68,14 +68,14 @@ class LocalStore:
                         transaction.put(key, value, db=values)
 
     def delete(self, key: bytes) -> bool:
-        """Remove `key`, also when the disk is full; False when it was absent."""
+        """Remove `key`, and return False if it was absent. This may use the disk reserve."""
         with self._lock:
             environment, values = self._open()
             with environment.write(reserve=False) as transaction:
                 return transaction.delete(key, db=values)
 
     def close(self) -> None:
-        """Close the store for good. Idempotent."""
+        """Close the store for good. A further call does no harm."""
         with self._lock:
             self._closed = True
             if self._opened is not None:

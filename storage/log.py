@@ -1,7 +1,7 @@
-"""The log in files: one writer thread, and one synchronous write for all records that wait (group commit).
+"""Stores the replicated log in files. One thread writes all waiting records in one synchronous write (group commit).
 
     0000000000000001.segment    named by the number of its first frame, in hexadecimal; the last one is written to
-    next                        the next segment, being filled with zeros; removed when the log is opened
+    next                        the next segment, while it is filled with zeros; opening the log removes it
 
 The format is in `segment.py`. A write into blocks that exist already changes no metadata of the file system. So it
 costs one flush of the disk, where a copy-on-write tree needs two flushes and ten times the bytes. Therefore a thread of
@@ -36,7 +36,8 @@ from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record
 from raftcluster.storage.segment import Damage, LogState, Replay, SegmentPosition
 
-RETRY_SECONDS: Final = 0.1  # while the disk is full
+RETRY_SECONDS: Final = 0.1
+"""While the disk is full, a write is tried again at this interval."""
 MANY_SEGMENTS: Final = 16
 """With more segments than this, each new one is longer than the last. A reader of the log opens all at once."""
 SUFFIX: Final = ".segment"
@@ -44,7 +45,7 @@ NEXT: Final = "next"
 
 _NAME: Final = re.compile(r"[0-9a-f]{16}\.segment")
 _FREEING: Final = {"cut", "reset"}
-"""Records after which segments may be removed."""
+"""After a record of one of these kinds, old segments may be removed."""
 _ZEROS: Final = bytes(256 * limits.KIB)
 
 logger = logging.getLogger(__name__)
@@ -68,8 +69,11 @@ class LogStore:
     """
 
     def __init__(self, path: Path, *, most_bytes: int = limits.LOG_BYTES) -> None:
-        """Open or create. Raises `StorageFailed` for a damaged log, `StorageFull` without space for its first segment,
-        `MissingPrivilege`, and `Refusal` in a process without real threads."""
+        """Open the log at `path`, or create it.
+
+        Raises `StorageFailed` for a damaged log, `StorageFull` if its first segment does not fit, `MissingPrivilege` if
+        this user may not write it, and `Refusal` in a process without real threads.
+        """
         _check_threads()
         self.health: Health = "ok"
         self.on_durable: Callable[[int], None] = lambda ticket: None
@@ -80,28 +84,32 @@ class LogStore:
         self._durable = 0
         self._refused: RaftclusterError | None = None
         """The reason for the health "full" or "failed"."""
-        self._changed = threading.Condition()  # of _durable and health
+        self._changed = threading.Condition()
+        """Wakes the threads in `block` when a ticket becomes durable or the health changes."""
         self._blocked = 0
-        """The number of threads that wait for it."""
+        """The number of threads that wait in `block`."""
         self._queue: SimpleQueue[tuple[int, Sequence[Record]] | None] = SimpleQueue()
         self._closed = False
         self._closing = threading.Event()
         self._segments: list[_Segment] = []
-        """Oldest first; the last one is written to. Replaced, never modified, under `_reading`."""
+        """The segments, the oldest first. Frames are written to the last one.
+
+        Once the log is open, the list is replaced as a whole, while `_reading` is held.
+        """
         self._place = SegmentPosition(0, 1)
         """The next frame goes to this position in the last segment, and everything before it is durable.
 
         It is changed only while `_reading` is held.
         """
         self._reading = threading.Lock()
-        """Held while a reader opens the files, and while the writer changes `_segments` or `_place`."""
+        """This lock is held while a reader opens the files, and while the writer changes `_segments` or `_place`."""
         self._state = LogState()
-        """The state after all durable records. The writer's."""
+        """The state of the log after all durable records. Only the writer thread uses it."""
         self._file = -1
         self._left = 0
         """The length of a frame that a full disk may have taken in part. It must be erased before the next write."""
         self._begun = time.monotonic()
-        """Monotonic time at which the last segment was begun."""
+        """The time at which the last segment was begun, by the monotonic clock."""
         self._ahead: threading.Thread | None = None
         """The thread that fills the next segment with zeros."""
         self._ready: _Segment | None = None
@@ -131,7 +139,7 @@ class LogStore:
 
     @property
     def written(self) -> int:
-        """Frames that have become durable since the log was created. Thread: any."""
+        """The number of frames that have become durable since the log was created. Any thread may read it."""
         return self._place.sequence - 1
 
     def check_end(self, frames: int) -> None:
@@ -261,7 +269,10 @@ class LogStore:
                 self._ahead = ahead
 
     def _begin(self, needed: int, *, bounded: bool) -> None:
-        """Begin a new segment with space for `needed` bytes. `bounded`: within `most_bytes`."""
+        """Begin a new segment with space for `needed` bytes.
+
+        With `bounded`, this raises `StorageFull` if the log would then exceed `most_bytes`.
+        """
         if self._ahead is not None:
             self._ahead.join()
             self._ahead = None
@@ -401,7 +412,7 @@ class LogStore:
         return image
 
     def _read(self) -> LogImage:
-        """Read the durable part from the disk. Thread: any."""
+        """Read the durable part of the log from the disk. Any thread may call this."""
         replay, place = Replay(), SegmentPosition(0, 0)
         try:
             with ExitStack() as files:
@@ -423,7 +434,7 @@ class LogStore:
         except OSError as error:
             raise disk.failed(self._path, f"reading {self._path} failed: {error.strerror or error}") from error
 
-    # --- parts
+    # --- files and errors
 
     def _open(self, path: Path) -> int:
         """Open a file for durable writes: with O_DSYNC, write and sync are one system call."""
@@ -441,7 +452,8 @@ class LogStore:
         reason = error.strerror or str(error)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return disk.full(self._path, reason)
-        if error.errno in (errno.EMFILE, errno.ENFILE):  # temporary, and nothing has been written
+        # As with a full disk, nothing has been written, and a later attempt may succeed.
+        if error.errno in (errno.EMFILE, errno.ENFILE):
             text = f"cannot open a segment in {self._path}: {reason}"
             return StorageFull(text, subject=str(self._path), remedy="allow this process more open files")
         if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
@@ -464,7 +476,10 @@ def _erase(file: int, start: int, stop: int) -> None:
 
 
 def _check_threads() -> None:
-    """A green thread that waits in C code, as the writer and the tick thread do, blocks all others for ever."""
+    """Raise `Refusal` if a library such as gevent has replaced threads by green ones.
+
+    The writer and the tick thread wait in C code. A green thread that does so blocks all others for ever.
+    """
     if not inspect.isbuiltin(threading.get_ident):
         library = threading.get_ident.__module__.partition(".")[0]
         remedy = "open the node in another process with `Service(workers=PATH)`, and use `Worker(PATH)` here"

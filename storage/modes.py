@@ -1,4 +1,4 @@
-"""The modes of a data directory, put right after a tool has changed them."""
+"""Restricts the file modes in a data directory again, after another tool has widened them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftcluster.storage.directory import EVENTS
 
 _PRIVATE: Final = ("certificates", "log", "tables", "local", "former", "rejoin-*")
 _FOR_GROUP: Final = (f"{EVENTS}*", "*.json", "genesis", "LOCK", "STARTED", "VERSION")
-"""The operator may let a group read these, as for a log collector."""
+"""The operator may let a group read these files, for example for a log collector."""
 
 
 def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
@@ -42,7 +42,7 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
 
 
 def _rules(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, int]]:
-    """Each path, with the bits that it must not have. Links are left out, since they may lead anywhere."""
+    """Yield each path with the mode bits that it must not have. Symbolic links are left out: they may lead anywhere."""
     yield root, 0o002
     # Such a folder may have very many files. They are visited only if other users can enter it.
     exposed = [name for name in folders if (root / name).exists() and (root / name).stat().st_mode & 0o007]

@@ -15,43 +15,43 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term), in the engine's order."""
+"""An entry of the log is its command, its index and its term. The Raft engine uses the same order."""
 
 Record = (
-    tuple[Literal["append"], bytes, int, int]  # command, index, term; the index follows the last one
-    | tuple[Literal["truncate"], int]  # remove entries >= index
-    | tuple[Literal["cut"], int]  # remove entries < index
-    | tuple[Literal["reset"]]  # remove all entries
-    | tuple[Literal["vote"], int, str | None]  # current term and the candidate voted for in it
-    | tuple[Literal["commit"], int]  # commit index
+    tuple[Literal["append"], bytes, int, int]  # Adds an entry: its command, the next index, and its term.
+    | tuple[Literal["truncate"], int]  # Removes the entries from this index on.
+    | tuple[Literal["cut"], int]  # Removes the entries below this index.
+    | tuple[Literal["reset"]]  # Removes all entries.
+    | tuple[Literal["vote"], int, str | None]  # Sets the term, and the candidate that has this node's vote in it.
+    | tuple[Literal["commit"], int]  # Sets the commit index.
 )
 
 Health = Literal["ok", "full", "failed"]
-"""full: nothing is written until there is space, then everything queued is. failed: for good."""
+"""A store that is "full" writes what is queued once there is space. One that has "failed" never writes again."""
 
 
 Row = tuple[bytes, bytes]
-"""(key, value)"""
+"""A row is a key and its value."""
 
 Chunk = tuple[str, list[Row]]
-"""(table, rows in key order). The chunks of a table follow each other, in key order."""
+"""A chunk is a table's name and some of its rows in key order. The chunks of a table follow each other in order."""
 
 Changes = Mapping[bytes, bytes | None]
-"""key -> new value; None removes the key."""
+"""Maps each changed key to its new value, or to None if the key is removed."""
 
 TABLE_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,31}\.[a-z][a-z0-9_]{0,63}")
-"""`machine.table`, the name of its LMDB database. Names without a dot are the storage's own."""
+"""A table's full name is `machine.table`, which also names its LMDB database. Names without a dot are internal."""
 
 
 def check_table(name: str) -> str:
-    """Return `name` if it is a valid full table name; raises `Rejected`."""
+    """Return `name` if it is a valid full table name, and raise `Rejected` otherwise."""
     if not TABLE_NAME.fullmatch(name):
         raise Rejected(f"{name!r} is no table name", subject=name, remedy="use machine.table, lower case")
     return name
 
 
 def size_of(rows: Iterable[Row]) -> int:
-    """The bytes of all keys and values."""
+    """Return the number of bytes in all keys and values of `rows`."""
     return sum(map(len, chain.from_iterable(rows)))
 
 
@@ -89,7 +89,7 @@ class LogImage(NamedTuple):
     """The durable content of a log."""
 
     entries: list[Entry]
-    """Contiguous and ascending, with verified checksums."""
+    """The entries ascend without a gap, and their checksums have been verified."""
     term: int
     vote: str | None
     commit: int
@@ -104,9 +104,9 @@ class Log(Protocol):
 
     health: Health
     on_durable: Callable[[int], None]
-    """Called with the last durable ticket."""
+    """The log calls this with the last ticket that has become durable."""
     on_health: Callable[[Health, str], None]
-    """Called with the new health and its reason."""
+    """The log calls this with its new health and the reason for it."""
 
     def load(self) -> LogImage:
         """Read the log. Raises `StorageFailed` when it is damaged."""
@@ -140,9 +140,9 @@ class Unit:
     index: int
     """The log index that the tables reach with it. It never decreases on disk."""
     changes: Mapping[str, Changes]
-    """By table."""
+    """Maps the full name of each changed table to its changes."""
     anchor: bytes
-    """The engine's state at this index: opaque here."""
+    """The Raft engine's own state at this index. The storage keeps it without interpreting it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +152,7 @@ class Snapshot:
     index: int
     anchor: bytes
     counts: Mapping[str, int]
-    """table -> rows; without the tables that cannot be counted at the moment."""
+    """Maps each table to the number of its rows. Tables that cannot be counted at the moment are left out."""
     chunks: Generator[Chunk, None, None]
     """Yields the rows of all tables. A table without rows has no chunk.
 
@@ -162,10 +162,10 @@ class Snapshot:
 
 
 class Finder(Protocol):
-    """The look-up in one stored table."""
+    """Looks up keys in one stored table."""
 
     def get(self, key: bytes, /) -> bytes | None:
-        """The value of `key`, or None."""
+        """Return the value of `key`, or None."""
 
 
 class TableStore(Protocol):
@@ -179,19 +179,19 @@ class TableStore(Protocol):
 
     health: Health
     on_health: Callable[[Health, str], None]
-    """Called with the new health and its reason."""
+    """The store calls this with its new health and the reason for it."""
 
     def anchor(self) -> tuple[int, bytes] | None:
-        """(index, anchor) as of the last `refresh`; None when nothing was ever written."""
+        """Return the index and the anchor of the newest unit as of the last `refresh`, or None if there is no unit."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """The value of `key` as of the last `refresh`, or None."""
+        """Return the value of `key` as of the last `refresh`, or None."""
 
     def finder(self, table: str) -> Finder:
-        """`get` for many keys of one table. Valid until the next `refresh` or `renew`."""
+        """Return an object that looks up many keys of one table. It is valid until the next `refresh` or `renew`."""
 
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000) -> list[Row]:
-        """Rows with start <= key < stop in key order, at most `limit`, as of the last `refresh`."""
+        """Return the first `limit` rows with start <= key < stop, in key order, as of the last `refresh`."""
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         """Return the last `limit` rows with start <= key < stop, the last one first, as of the last `refresh`."""
@@ -229,4 +229,4 @@ class TableStore(Protocol):
         """
 
     def close(self) -> None:
-        """Finish the queued work, then close. Idempotent."""
+        """Finish the queued work, then close. A further call does no harm."""

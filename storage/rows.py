@@ -16,14 +16,16 @@ from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.ports import Changes, Row
 
 Change = tuple[bytes, bytes | None]
-"""(key, value); None removes the key."""
+"""A change is a key and its new value. The value None removes the key."""
 
 _key: Final = itemgetter(0)
 
 
 @kernel
 class RunIndex:
-    """The newest run of a generation that may hold a key. A run's ordinal is its position, from 1; at most 255.
+    """Finds the newest run of a generation that may hold a key.
+
+    A run is named by its *ordinal*, which is its position in the generation, from 1 to 255.
 
     The index consists of hash tables with linear probing. A slot has 24 bits of a key's hash, and the ordinal. A table
     that is three quarters full is followed by another. Keys that collide share the newer ordinal, so the reader goes on
@@ -34,7 +36,7 @@ class RunIndex:
     """
 
     def __init__(self, keys: int) -> None:
-        """Each table has room for at least `keys` keys."""
+        """Make an empty index, each of whose hash tables has room for at least `keys` keys."""
         self._mask, self._left = (4 << (keys // 3).bit_length()) - 1, 0
         self._tables: list[array[int]] = []
 
@@ -50,14 +52,14 @@ class RunIndex:
             slots[at] = (hashed >> 40 & 0xFFFFFF) << 8 | ordinal
 
     def newest(self, key: bytes) -> int:
-        """The ordinal; 0 if no run has the key."""
+        """Return the ordinal of the newest run that may have `key`, or 0 if no run has it."""
         for slots in self._tables:
             if ordinal := slots[self._place(slots, hash(key))] & 0xFF:
                 return ordinal
         return 0
 
     def _place(self, slots: array[int], hashed: int) -> int:
-        """The key's slot, or the free one that it would get."""
+        """Return the slot of the key with this hash, or the free slot that it would get."""
         at, mark = hashed & self._mask, hashed >> 40 & 0xFFFFFF
         while slots[at] and slots[at] >> 8 != mark:
             at = at + 1 & self._mask
@@ -66,7 +68,7 @@ class RunIndex:
 
 @kernel
 class RowFinder:
-    """The look-up in a table and its runs, as one read transaction sees them."""
+    """Looks up keys in a table and its runs, as one read transaction sees them."""
 
     def __init__(
         self,
@@ -87,7 +89,7 @@ class RowFinder:
         self._removed, self._failure, self._refusal = removed, failure, refusal
 
     def get(self, key: bytes, /) -> bytes | None:
-        """The value of `key`, or None."""
+        """Return the value of `key`, or None."""
         if self._keys is not None and not self._keys.may_have(key):
             return None
         try:
@@ -102,13 +104,13 @@ class RowFinder:
 
 @kernel
 def sorted_rows(changes: Changes, kept: bytes, removed: bytes | None) -> Iterator[Change]:
-    """The changes in key order, with `kept` before each value, and `removed` in place of None."""
+    """Return the changes in key order, with `kept` before each value, and `removed` in place of None."""
     return ((key, removed if value is None else kept + value) for key, value in sorted(changes.items(), key=_key))
 
 
 @kernel
 def merged_rows(runs: Sequence[Iterator[Row]], table: Iterator[Row], removed: bytes) -> Iterator[Change]:
-    """The newest version of every key, in key order. `runs` are newest first."""
+    """Yield the newest version of every key, in key order. The newest of the `runs` must come first."""
     versions = [((key, None if row == removed else row[1:]) for key, row in run) for run in runs]
     last = None
     for change in merge(*versions, table, key=_key):  # Equal keys keep the order of the sources.

@@ -1,4 +1,4 @@
-"""A small file that changes all the time, and is overwritten in place when that is safe.
+"""Writes a small file that changes all the time, and overwrites it in place when that is safe.
 
 To replace a file atomically costs two commits of the file system's journal, which is about 50 kB on ext4. A write into
 blocks that exist costs only those blocks. A disk writes whole sectors, so after a power failure each sector of such a

@@ -1,4 +1,7 @@
-"""The log's format: numbered frames in segments, which are files of a fixed length, filled with zeros ahead. Pure.
+"""Encodes and decodes the format of the log. This module does no input or output.
+
+The log consists of numbered *frames* in *segments*. A segment is a file of a fixed length, which is filled with zeros
+before it is used.
 
     segment   frames, then zeros
     frame     a mark (1), length of the payload (4), its CRC-32 (4), sequence number (8), CRC-32 of these seventeen
@@ -11,9 +14,10 @@ frame has a single record, which is the log's state before it:
 
 **Torn or damaged?** A frame is written when the previous one is durable, so only the last frame can be torn, and
 nothing follows it. A disk writes whole sectors, and a killed process leaves a prefix. So a torn frame still has zeros
-in its part of some sector, or no last mark. The marks are not zero, so that a part of a single byte tells, too. Any
-other frame with a wrong checksum was damaged later and is never repaired: a log that takes damage for a torn write
-loses acknowledged entries (Alagappan et al., Protocol-Aware Recovery for Consensus-Based Storage, FAST 2018).
+in its part of some sector, or no last mark. The marks are not zero, so this also works if only one byte of the frame
+lies in a sector. Any other frame with a wrong checksum was damaged later and is never repaired: a log that takes damage
+for a torn write loses acknowledged entries (Alagappan et al., Protocol-Aware Recovery for Consensus-Based Storage, FAST
+2018).
 
 This damage cannot be distinguished from a torn write:
 
@@ -56,19 +60,19 @@ _RECORDS: Final[dict[str, tuple[tuple[type, ...], ...]]] = {
     "vote": ((int, str), (int, type(None))),
     "commit": ((int,),),
 }
-"""Kind -> the allowed types of its values."""
+"""Maps each kind of record to the combinations of types that its values may have."""
 _STARTS: Final = ((int, int, int, str, int), (int, int, int, type(None), int))
 START: Final = "segment"
 SHORTER: Final = ("truncate", "cut", "reset")
-"""The kinds that remove entries."""
+"""Records of these kinds remove entries."""
 
 
 class Damage(Exception):
-    """Stored data differs from what was written. The text has no path."""
+    """Stored data differs from what was written. The caller adds the path to the message."""
 
 
 class SegmentPosition(NamedTuple):
-    """The position of a frame."""
+    """The offset of a frame in its segment, and the frame's sequence number."""
 
     offset: int
     sequence: int
@@ -142,14 +146,14 @@ def _has_later_frames(data: bytes, position: SegmentPosition, last: int) -> bool
 
 
 def _end_of_frames(data: bytes, position: SegmentPosition) -> int:
-    """The end of the complete frames that begin at `position`."""
+    """Return the end of the complete frames that begin at `position`."""
     while (payload := _payload(data, position)) is not None:
         position = SegmentPosition(_end(position, len(payload)), position.sequence + 1)
     return position.offset
 
 
 def _payload(data: bytes, position: SegmentPosition) -> bytes | None:
-    """The payload of the frame at `position`; None when there is no complete frame."""
+    """Return the payload of the frame at `position`, or None if there is no complete frame."""
     head = data[position.offset : position.offset + HEAD_BYTES]
     if not _is_head(head, position.sequence):
         return None
@@ -160,7 +164,7 @@ def _payload(data: bytes, position: SegmentPosition) -> bytes | None:
 
 
 def _end(position: SegmentPosition, length: int) -> int:
-    """The end of a frame with a payload of this length."""
+    """Return the end of a frame with a payload of this length."""
     return position.offset + HEAD_BYTES + length + 1
 
 
@@ -174,9 +178,9 @@ class LogState:
     """The state of a log after some of its records, without the entries."""
 
     first: int = 0
-    """Index of the first entry, 0 for none."""
+    """The index of the first entry, or 0 if the log is empty."""
     last: int = 0
-    """Index of the last entry, 0 for none."""
+    """The index of the last entry, or 0 if the log is empty."""
     term: int = 0
     vote: str | None = None
     commit: int = 0
@@ -185,7 +189,7 @@ class LogState:
         return LogState(self.first, self.last, self.term, self.vote, self.commit)
 
     def start(self) -> list[Any]:
-        """The first record of a segment that begins in this state."""
+        """Return the first record of a segment that begins in this state."""
         return [START, self.first, self.last, self.term, self.vote, self.commit]
 
     def apply(self, record: Sequence[Any]) -> None:
@@ -217,16 +221,16 @@ class Replay:
     def __init__(self) -> None:
         self.state = LogState()
         self.newest = 0
-        """Offset of the last frame in the last segment."""
+        """The offset of the last frame in the last segment."""
         self.last_appended = 0
         """The greatest index of an entry that was appended in the last segment."""
         self._next = 0
-        """Number of the next frame."""
+        """The sequence number that the next frame should have."""
         self._entries: list[Entry] = []
-        """The last entries of the log; all of them unless a segment is missing."""
+        """The entries that have been read. If a segment is missing, these are only the entries after it."""
 
     def image(self) -> LogImage:
-        """The restored log. Raises `Damage` when a segment with entries is missing."""
+        """Return the restored log. Raises `Damage` when a segment with entries is missing."""
         state = self.state
         if state.last and len(self._entries) != state.last - state.first + 1:
             raise Damage(f"the segment that holds entry {state.first} is missing")
@@ -251,7 +255,7 @@ class Replay:
         return end
 
     def _begin(self, records: list[Any], *, follows: bool) -> None:
-        """Check and apply a segment's first frame. `follows`: the previous segment is present."""
+        """Check and apply a segment's first frame. `follows` says whether the previous segment is present."""
         if len(records) != 1 or records[0][:1] != [START] or tuple(map(type, records[0][1:])) not in _STARTS:
             raise Damage("a segment does not begin with the log's state")
         state = LogState(*records[0][1:])

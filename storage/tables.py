@@ -1,4 +1,4 @@
-"""The tables on LMDB: one checkpoint thread writes, and every reader has a consistent view.
+"""Stores the tables in LMDB. Only the checkpoint thread writes, and every reader has a consistent view.
 
     machine.table     key -> value, as the state machine wrote them: one named database per table
     machine.table@N   recent changes on their way into the table: `runs.py`
@@ -60,22 +60,32 @@ ANCHOR: Final = b"anchor"
 RUNS: Final = b"runs"
 LOG: Final = b"log"
 
-RETRY_SECONDS: Final = 0.1  # while the disk is full
-QUIET_SECONDS: Final = 3.0  # without a burst, after which runs are swept before they are full
-REST_SECONDS: Final = 0.1  # between two slices of such a sweep
-REST_SHARE: Final = 8  # Such a slice is this much smaller, because the log is on the same disk.
-CLOSE_SECONDS: Final = 5.0  # for sweeping runs; the next process continues
-SWEEP_DEBT: Final = 8  # slices that a sweep may be late before units wait for it
-FILTER_KEYS: Final = 32_000_000  # Larger tables have no filter, which would take 32 MB.
+RETRY_SECONDS: Final = 0.1
+"""While the disk is full, a write is tried again at this interval."""
+QUIET_SECONDS: Final = 3.0
+"""After this long without a burst the store is idle, and sweeps runs even if their generation is not full."""
+REST_SECONDS: Final = 0.1
+"""An idle store pauses this long between two slices of a sweep."""
+REST_SHARE: Final = 8
+"""An idle store divides the size of its slices by this number, because the log needs the same disk."""
+CLOSE_SECONDS: Final = 5.0
+"""`close` sweeps runs for at most this long. The next process sweeps the rest."""
+SWEEP_DEBT: Final = 8
+"""When a sweep is late by more than this many slices, new units wait for it."""
+FILTER_KEYS: Final = 32_000_000
+"""A table gets no filter if that would need room for more keys than this. The largest filter takes 32 MiB."""
 FILTER_BITS: Final = 8
 FILTER_SHARE: Final = 64
 """A table gets a filter only when it has at most this many rows for each key that bursts have changed.
 
 Building a filter reads all keys of the table, which is more work than the look-ups of a short burst.
 """
-RECENT_ROWS: Final = 64  # that a view keeps in memory, ...
-RECENT_KEY_BYTES: Final = 16  # ... if their keys are shorter, as those of settings and cursors, ...
-RECENT_VALUE_BYTES: Final = 1024  # ... and their values no longer
+RECENT_ROWS: Final = 64
+"""A view caches at most this many rows."""
+RECENT_KEY_BYTES: Final = 16
+"""A row is cached only if its key is shorter than this, as the keys of settings and cursors are."""
+RECENT_VALUE_BYTES: Final = 1024
+"""A row is cached only if its value is no longer than this."""
 INSTALL_CHUNKS: Final = 8
 """One transaction installs this many chunks of a snapshot."""
 SAMPLE_ROWS: Final = 256
@@ -91,7 +101,7 @@ _Job = tuple[Unit, _Done] | tuple[int, bytes, Iterable[Chunk], _Done]
 
 
 class _State(NamedTuple):
-    """The databases after a transaction of the writer."""
+    """Describes the databases as a transaction of the checkpoint thread has left them."""
 
     env: Environment
     handles: Handles
@@ -99,7 +109,10 @@ class _State(NamedTuple):
     row: bytes | None
     """The stored form of the generations, by which a reader checks that its transaction sees them."""
     filters: dict[str, BloomFilter]
-    """Each has all keys of its table and of the table's runs, also those of the next unit."""
+    """Maps tables to their filters.
+
+    Each has all keys of its table and its runs, and may have those of the next unit.
+    """
 
 
 class _View:
@@ -116,17 +129,17 @@ class _View:
             table: [(each.index, [handles[run] for run in each.runs]) for each in reversed(found)]
             for table, found in state.generations.items()
         }
-        """Of the tables with runs: newest first, their runs oldest first."""
+        """Maps each table that has runs to its generations, the newest first. In each, the oldest run comes first."""
         self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
-        """Each log entry reads the same few rows, and a view never changes."""
+        """Caches small rows, because each log entry reads the same few, and a view never changes."""
         self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
         """Maps a table to a range without rows: from the start of its last scan to the next key, or None for its end.
 
         Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
         """
         self.reached = _reached(transaction, handles[CHECKPOINT])
-        """(log index, anchor)"""
+        """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
 
     def abort(self) -> None:
         self.recent.clear()
@@ -162,7 +175,7 @@ class _View:
         return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
 
     def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
-        """The rows from `start` on, or behind it, in key order."""
+        """Return the rows with key >= start in key order, or those with key > start if `behind` is True."""
         return runs.table_rows(self.transaction, self.handles[table], self._runs_of(table), start, behind=behind)
 
     def _runs_of(self, table: str) -> list[Database]:
@@ -170,7 +183,7 @@ class _View:
         return [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
 
     def counts(self) -> Mapping[str, int]:
-        """Table -> rows, without the tables that have runs."""
+        """Return the number of rows of each table that has no runs."""
         return {
             table: self.transaction.stat(self.handles[table])["entries"]
             for table in self.tables()
@@ -202,7 +215,7 @@ def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:
 
 
 def _reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
-    """(log index, anchor) in the database `checkpoint`."""
+    """Return the log index and the anchor from the database `checkpoint`, or None if no unit was written yet."""
     index, anchor = transaction.get(INDEX, None, meta), transaction.get(ANCHOR, None, meta)
     return None if index is None or anchor is None else (int.from_bytes(index), anchor)
 
@@ -251,21 +264,23 @@ class LmdbTableStore:
         self._replaced: list[Environment] = []
         """Snapshots have replaced these environments, which are still open."""
         self._swept = False
-        """A slice has been swept since the last `renew`."""
-        self._guard = threading.Lock()  # held while a snapshot reads, so that the environment is not closed under it
-        self._publishing = threading.Lock()  # held by the writer through a transaction, until its state is published
+        """This is True if a slice has been swept since the last `renew`."""
+        self._guard = threading.Lock()
+        """This lock is held while a snapshot is read, so that its environment is not closed meanwhile."""
+        self._publishing = threading.Lock()
+        """The checkpoint thread holds this lock from the start of a transaction until it has replaced `_state`."""
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
         self._log = log
-        # --- the checkpoint thread's
+        # Only the checkpoint thread changes the following attributes, down to `_behind`.
         self._bounds = bounds
         self._builders: dict[str, FilterBuilder] = {}
         """These fill the filters that are not complete yet, by table."""
         self._unfiltered_keys: Counter[str] = Counter()
         """Bursts have changed this many keys of each table while it had no filter."""
         self._last_burst = 0.0
-        """Monotonic time."""
+        """The time of the last burst, by the monotonic clock."""
         self._behind: float = 0
-        """Keys to sweep to keep pace with the units."""
+        """This many keys must still be swept to keep pace with the units."""
         try:
             env.database(CHECKPOINT)
             self._state = self._load(env)
@@ -324,7 +339,7 @@ class LmdbTableStore:
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
     ) -> list[Row]:
-        """3 us, and 0.4 us a row."""
+        """Return the first `limit` rows with start <= key < stop. Raises `StorageFailed` for damaged pages."""
         try:
             return self._view.scan(table, start, stop, limit)
         except LmdbError as error:
@@ -338,7 +353,7 @@ class LmdbTableStore:
             raise self._env.refusal(error) from error
 
     def filled(self) -> list[str]:
-        """The tables that have rows, as of the last `refresh`."""
+        """Return the tables that have rows, as of the last `refresh`."""
         return [table for table in self._view.tables() if self.scan(table, limit=1)]
 
     def refresh(self) -> None:
@@ -463,7 +478,11 @@ class LmdbTableStore:
         return self._queue.get()
 
     def _checkpoint(self, unit: Unit, done: _Done) -> bool:
-        """False when the thread must end: later units may not be written without this one."""
+        """Write `unit`, and try again for as long as the disk is full.
+
+        Returns False if the store is closed meanwhile. The thread must then end, because later units may not be written
+        without this one.
+        """
         while True:
             try:
                 written = self._write(unit)
@@ -477,6 +496,7 @@ class LmdbTableStore:
                 return True
 
     def _write(self, unit: Unit) -> bool:
+        """Write `unit` in one transaction. Returns False if the tables have reached its index already."""
         with self._publishing:
             handles, generations = dict(self._state.handles), dict(self._state.generations)
             filters = dict(self._state.filters)
@@ -504,7 +524,8 @@ class LmdbTableStore:
                     else:  # Neighbouring keys share pages, so sorting saves page copies.
                         runs.put_rows(transaction, handle, list(sorted_rows(changes, b"", None)))
                     if table in filters:
-                        # Also into a full one: a view of this unit may begin before its state is published.
+                        # Even a full filter needs the keys, because a view of this unit may begin before the new state
+                        # is published.
                         filters[table].add(changes)
                         if filters[table].left < 0:
                             del filters[table]
@@ -542,7 +563,7 @@ class LmdbTableStore:
         return self._builders.pop(table).filter if is_complete else None
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
-        """The runs that each of two generations of `table` may have, leaving enough databases for other tables."""
+        """Return how many runs each of two generations of `table` may have, so that databases are left for others."""
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 
@@ -576,7 +597,11 @@ class LmdbTableStore:
         return max(1, moved)
 
     def _install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> bool:
-        """False as in `_checkpoint`."""
+        """Install a snapshot, and call `done` with the outcome.
+
+        Returns False if the thread must end, because the disk has failed or the store was closed while the disk was
+        full.
+        """
         installed = False
         try:
             installed = self._replace(index, anchor, chunks)
@@ -643,7 +668,7 @@ class LmdbTableStore:
     # --- handles and views
 
     def _load(self, env: Environment) -> _State:
-        """The state that the last process has left. Reads all keys in runs, 0.4 us each."""
+        """Return the state that the last process has left. This reads the keys of all runs, to fill their indexes."""
         handles = {name: env.database(name) for name in env.names()}
         with env.reading() as transaction:
             row = transaction.get(RUNS, None, handles[CHECKPOINT])
@@ -661,7 +686,7 @@ class LmdbTableStore:
     def _load_runs(
         self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
     ) -> tuple[RunGeneration, ...]:
-        """The generations of `table` with their indexes filled."""
+        """Return the generations of `table` with their indexes filled."""
         room = self._bounds.generation_keys(transaction.stat(handles[table])["entries"])
         loaded = tuple(each.emptied(room) for each in found)
         for generation in loaded:

@@ -1,11 +1,12 @@
-"""Authenticated connections between the members of one cluster.
+"""Connects the members of one cluster, and authenticates each connection.
 
-Authentication, on every connection:
+These rules hold for every connection:
 
-* TLS 1.3. A peer is identified by its certificate alone: a chain to a trusted root, the name
-  `raftcluster://<cluster>/<generation>/<node>` and a public key that is pinned for this member (`Peer.pins`).
+* It uses TLS 1.3, and the peer is identified by its certificate alone. That must come from a trusted root, and have the
+  name `raftcluster://<cluster>/<generation>/<node>`. Its public key must be *pinned*, which means that the cluster has
+  recorded the key's hash for this member (`Peer.pins`).
 * A peer without a certificate can do nothing but join, within limits on rate, number, size and time.
-* Removing a member, changing its pin or dropping a root closes the connections that it has, not only refuses new ones.
+* Removing a member, changing its pin or dropping a root also closes the connections that exist already.
 
 There is at most one link per peer. Messages arrive in order and at most once, between an `Up` and the next `Down`. A
 link that fails takes its unread and unsent messages with it.

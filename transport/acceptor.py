@@ -1,4 +1,4 @@
-"""The server side of a connection: authentication, the hello exchange, and the service that the peer asks for."""
+"""Serves incoming connections: it authenticates the peer, exchanges hellos, and runs the service that is asked for."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ from raftcluster.transport.stream import Stream
 from raftcluster.transport.tls import Credentials, PeerCertificate
 from raftcluster.transport.trust import PeerConnection, Trust
 
-_ADDRESSES: Final = 1_024  # whose rate is remembered
+_ADDRESSES: Final = 1_024
+"""A `RateLimiter` remembers at most this many addresses."""
 _UNAUTHENTICATED: Final = "unauthenticated"
-"""Slots of their own for joiners without a certificate: they cannot take those of the members."""
+"""Peers without a certificate use the slots of this name, so that they cannot take those of the members."""
 
 
 Handlers = Mapping[str, Callable[[Stream], None]]
-"""Kind of connection (`handshake.KINDS`) -> the service for it.
+"""Maps each kind of connection, such as those in `handshake.KINDS`, to the function that serves it.
 
-Called on the stream's own thread, as many at once as `limits` allows for the kind. A handler may
-block, with deadlines; the stream is closed when it returns or raises.
+A handler runs on the stream's own thread, and as many run at once as the kind has slots. A handler may block, but only
+with a deadline. The stream is closed when the handler returns or raises.
 
 `stream.peer` is the authenticated member. For `JOIN` it is "" if the peer has no member's certificate. Nothing that
 such a peer sends is authenticated, each of its frames has at most `HELLO_BYTES`, and the exchange ends after
@@ -37,7 +38,7 @@ such a peer sends is authenticated, each of its frames has at most `HELLO_BYTES`
 
 
 class Acceptor:
-    """Authenticates the connections of `Listener`; passes links to `on_link` and other streams to their handlers."""
+    """Authenticates the connections of `Listener`. It passes links to `on_link`, and other streams to handlers."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class Acceptor:
         """`check_instance(connection, deadline)` raises `Refused` for a copy of a linked member."""
         self._check_instance = check_instance
         self.handlers: Handlers = {}
-        """Set before the first connection. A kind without a handler is refused."""
+        """The handlers must be set before the first connection. A kind without a handler is refused."""
         self._trust = trust
         self._log = log
         self._on_link = on_link
@@ -61,7 +62,8 @@ class Acceptor:
             _UNAUTHENTICATED: limits.JOIN_STREAMS,
         }
         self._streams: WeakSet[Stream] = WeakSet()
-        self._snapshots: dict[str, Stream] = {}  # member -> its newest snapshot stream
+        self._snapshots: dict[str, Stream] = {}
+        """Maps each member to its newest snapshot stream."""
         self._rate = RateLimiter(limits.JOIN_BURST, limits.JOIN_PER_SECOND)
         self._lock = threading.Lock()
         self._closed = False
@@ -99,7 +101,7 @@ class Acceptor:
         except (OSError, Unavailable) as error:
             if isinstance(error, TimeoutError) or isinstance(error.__cause__, TimeoutError):
                 self._note(stream, Refused("timeout", str(error)))
-            else:  # port scans, health checks and peers that close early
+            else:  # Port scans, health checks and peers that close early are not worth a warning.
                 LOGGER.debug("connection from %s ended: %s", stream.address, error)
             stream.close()
         except BaseException:
@@ -107,7 +109,7 @@ class Acceptor:
             raise
 
     def track(self, stream: Stream) -> None:
-        """End a stream that this node has opened when its peer is removed, or when the transport is closed."""
+        """Watch a stream that this node has opened, to end it when its peer is removed or the transport is closed."""
         with self._lock:
             self._streams.add(stream)
         self.revalidate()
@@ -134,7 +136,7 @@ class Acceptor:
     def _greet_member(
         self, stream: Stream, credentials: Credentials, certificate: PeerCertificate, deadline: float
     ) -> str:
-        """Exchange hellos and return the kind of connection. A link has been passed on then."""
+        """Exchange hellos with a member, and return the kind of connection. A link is passed to `on_link`."""
         peer = self._trust.admit(certificate)
         stream.authenticated(certificate, peer.label)
         theirs = stream.receive(deadline - time.monotonic())
@@ -167,6 +169,7 @@ class Acceptor:
 
     @contextmanager
     def _slot(self, stream: Stream, kind: str) -> Iterator[None]:
+        """Hold one of the slots of `kind` during the block. Raises `Refused` if none is free."""
         with self._lock:
             if self._slots[kind] == 0:
                 raise Refused("busy", f"too many {kind} connections at once", remedy="try again later")
@@ -178,7 +181,7 @@ class Acceptor:
         if older is not None:  # As with links, a member's newest stream counts: no member can take all slots.
             older.abort()
         try:
-            self.revalidate()  # A change since the peer was admitted has not ended this stream.
+            self.revalidate()  # The members may have changed between the peer's admission and now.
             yield
         finally:
             with self._lock:
@@ -193,12 +196,15 @@ class Acceptor:
 
     def _note(self, stream: Stream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
-        host = stream.address.rpartition(":")[0] or "?"  # Without the port, which differs for each connection.
+        host = stream.address.rpartition(":")[0] or "?"  # The port is left out, because it differs for each connection.
         self._log.note(f"{name} from {host}" if name else host, refused)
 
 
 class RateLimiter:
-    """A token bucket per key; the least recently used keys are forgotten. Thread: any."""
+    """Limits the rate for each key with a token bucket.
+
+    The least recently used keys are forgotten. Any thread may use it.
+    """
 
     def __init__(self, burst: float, per_second: float, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -208,7 +214,7 @@ class RateLimiter:
         self._lock = threading.Lock()
 
     def take(self, key: str) -> bool:
-        """Take a token; False when none is left."""
+        """Take a token from the bucket of `key`, and return False if none is left."""
         now = self._clock()
         with self._lock:
             level, since = self._level.pop(key, (self._burst, now))

@@ -1,4 +1,6 @@
-"""Keys, certificate requests, certificates and join tokens. The only module that imports `cryptography`.
+"""Makes and verifies keys, certificate requests, certificates and join tokens.
+
+This is the only module that imports `cryptography`.
 
 A cluster has one root per generation. `issue` creates it in a child process (`mint.py`), and the root's private key
 exists nowhere else. The contents of a certificate are decided here alone: of a request only the public key is used,
@@ -39,11 +41,11 @@ from raftcluster.transport.ports import SubjectId
 ROOT_DAYS: Final = 100
 LEAF_DAYS: Final = 90
 BACKDATED: Final = datetime.timedelta(hours=1)
-"""notBefore lies this far in the past, for peers whose clock is behind."""
+"""A new certificate is valid from this long ago, so that peers whose clock is behind accept it."""
 
 ORGANISATION: Final = "raftcluster"
 MANIFEST_CONTEXT: Final = b"raftcluster-manifest-v1\0"
-"""Prefix of signed manifests. A certificate begins with 0x30, so neither can be taken for the other."""
+"""A manifest is signed with this prefix. A certificate begins with 0x30, so neither can be taken for the other."""
 
 _ROOT_NAME: Final = (NameOID.ORGANIZATION_NAME, NameOID.COMMON_NAME, NameOID.SERIAL_NUMBER)
 _PEM: Final = serialization.Encoding.PEM
@@ -56,18 +58,18 @@ _MALFORMED: Final = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-"""Raised by `cryptography` for malformed input."""
+"""`cryptography` raises these errors for malformed input."""
 _TOKEN_ID: Final = re.compile(r"[0-9a-f]{16}\Z")
 _TOKEN_INFO: Final = b"raftcluster-token-v1"
 
 
 @dataclass(frozen=True, slots=True)
 class Minted:
-    """A new certificate hierarchy: public data only."""
+    """Holds the root and the certificates of a new generation. It contains no private key."""
 
     root_pem: bytes
     certificates: dict[str, bytes]
-    """node id -> PEM."""
+    """Maps each node's id to its certificate (PEM)."""
     manifest_signature: bytes
     """The root's signature of the manifest, for `verify_manifest`."""
 
@@ -76,7 +78,7 @@ class Minted:
 
 
 def new_key() -> bytes:
-    """Create an EC P-256 private key: PEM, PKCS 8, not encrypted."""
+    """Return a new EC P-256 private key, as PEM in the format PKCS 8, without encryption."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
@@ -95,12 +97,12 @@ def verify(certificate_pem: bytes, message: bytes, signature: bytes) -> None:
 
 
 def public_key(key_pem: bytes) -> bytes:
-    """The public key (SubjectPublicKeyInfo, DER) of a node's private key."""
+    """Return the public key (SubjectPublicKeyInfo, DER) of a node's private key."""
     return _spki(_key(key_pem).public_key())
 
 
 def key_fingerprint(public: bytes) -> bytes:
-    """The pin of a public key (DER): its SHA-256. The key itself is not checked."""
+    """Return the pin of a public key (DER): its SHA-256. The key itself is not checked."""
     return hashlib.sha256(public).digest()
 
 
@@ -114,7 +116,7 @@ def verify_key(public: bytes, message: bytes, signature: bytes) -> None:
 
 
 def key_matches(key_pem: bytes, certificate_pem: bytes) -> bool:
-    """True when the certificate was issued for this private key."""
+    """Return True if the certificate was issued for this private key."""
     return _spki(_key(key_pem).public_key()) == _spki(_p256(_certificate(certificate_pem).public_key()))
 
 
@@ -129,12 +131,12 @@ def make_request(key_pem: bytes, node_id: str) -> bytes:
 
 
 def request_hash(request_pem: bytes) -> bytes:
-    """SHA-256 of the request's DER form. Raises `Rejected` when its signature is invalid."""
+    """Return the SHA-256 of the request's DER form. Raises `Rejected` when its signature is invalid."""
     return hashlib.sha256(_request(request_pem).public_bytes(_DER)).digest()
 
 
 def request_fingerprint(request_pem: bytes) -> bytes:
-    """The pin of the certificate that will be issued for this request."""
+    """Return the pin of the certificate that will be issued for this request."""
     return key_fingerprint(_spki(_p256(_request(request_pem).public_key())))
 
 
@@ -142,12 +144,12 @@ def request_fingerprint(request_pem: bytes) -> bytes:
 
 
 def fingerprint(certificate_pem: bytes) -> bytes:
-    """The certificate's pin: SHA-256 of its public key (SubjectPublicKeyInfo, DER)."""
+    """Return the certificate's pin, which is the SHA-256 of its public key (SubjectPublicKeyInfo, DER)."""
     return key_fingerprint(_spki(_p256(_certificate(certificate_pem).public_key())))
 
 
 def certificate_hash(certificate_pem: bytes) -> bytes:
-    """SHA-256 of the whole certificate."""
+    """Return the SHA-256 of the whole certificate."""
     return _certificate(certificate_pem).fingerprint(hashes.SHA256())
 
 
@@ -160,12 +162,12 @@ def subject_of(certificate_pem: bytes) -> SubjectId:
 
 
 def root_subject(root_pem: bytes) -> tuple[str, int]:
-    """(cluster id, generation) that a root claims. Raises `Rejected` for any other certificate."""
+    """Return the cluster id and the generation that a root claims. Raises `Rejected` for any other certificate."""
     return _root_subject(_certificate(root_pem))
 
 
 def validity(certificate_pem: bytes) -> tuple[datetime.datetime, datetime.datetime]:
-    """(not before, not after), in UTC."""
+    """Return the first and the last moment at which the certificate is valid, in UTC."""
     certificate = _certificate(certificate_pem)
     return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
@@ -225,7 +227,9 @@ def issue(
     *,
     at: datetime.datetime | None = None,
 ) -> Minted:
-    """Create a root, sign one certificate per request (node id -> PEM) and the manifest. `at` is for tests.
+    """Create a root, and sign with it the manifest and a certificate for each request.
+
+    `requests` maps each node's id to its request (PEM). Tests give `at` in place of the present time.
 
     Call this only in the child process of `mint.py`, whose exit destroys the root's key. Raises `Rejected` for an
     invalid id or request.
@@ -271,7 +275,7 @@ def self_signed(key_pem: bytes, hosts: Sequence[str], days: int) -> bytes:
 def issue_root(
     key: ec.EllipticCurvePrivateKey, cluster_id: str, generation: int, now: datetime.datetime
 ) -> x509.Certificate:
-    """The root certificate of one generation."""
+    """Return the root certificate of one generation."""
     SubjectId(cluster_id, generation, "root")
     values = (ORGANISATION, cluster_id, str(generation))
     name = x509.Name([x509.NameAttribute(oid, value) for oid, value in zip(_ROOT_NAME, values, strict=True)])
@@ -291,7 +295,7 @@ def issue_leaf(
     uri: str,
     now: datetime.datetime,
 ) -> x509.Certificate:
-    """A node's certificate. Its subject is empty, hence its alternative name is critical (RFC 5280, 4.2.1.6)."""
+    """Return a node's certificate. Its subject is empty, so its alternative name is critical (RFC 5280, 4.2.1.6)."""
     return (
         _certificate_builder(x509.Name([]), root.subject, key, now, LEAF_DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -319,7 +323,7 @@ class Token:
     id: str
     secret: bytes
     root_hash: bytes
-    """`certificate_hash` of the cluster's root, by which the joiner recognises it."""
+    """The `certificate_hash` of the cluster's root, by which the joining host recognises the cluster."""
 
     @classmethod
     def new(cls, root_pem: bytes) -> Self:
@@ -343,7 +347,7 @@ class Token:
         return f"Token(id={self.id!r}, secret=<hidden>, root_hash={self.root_hash.hex()!r})"
 
     def public_key(self) -> bytes:
-        """The raw Ed25519 public key (32 bytes) for `verify_token_signature`."""
+        """Return the raw Ed25519 public key (32 bytes) for `verify_token_signature`."""
         return self._private_key().public_key().public_bytes_raw()
 
     def sign(self, message: bytes) -> bytes:
@@ -351,7 +355,7 @@ class Token:
         return self._private_key().sign(message)
 
     def _private_key(self) -> ed25519.Ed25519PrivateKey:
-        """Derived from the secret with the id as salt (HKDF, RFC 5869)."""
+        """Derive the token's signing key from its secret, with its id as the salt (HKDF, RFC 5869)."""
         derived = HKDF(hashes.SHA256(), length=32, salt=self.id.encode(), info=_TOKEN_INFO).derive(self.secret)
         return ed25519.Ed25519PrivateKey.from_private_bytes(derived)
 

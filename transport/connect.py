@@ -1,6 +1,6 @@
-"""The client side of a connection: to a member, with a certificate; or, to join, without one.
+"""Opens outgoing connections. A member shows its certificate, and a host that wants to join connects without one.
 
-`origin` is the host at which the caller listens: see `sockets.dial`.
+The argument `origin` is always the host at which the caller listens. `sockets.dial` says how it is used.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from raftcluster.transport.trust import PeerConnection, Trust
 
 
 class NoReverseLink(Exception):
-    """The peer's version takes no link from a smaller id."""
+    """The peer runs a version that accepts a link only from a member with a greater id than its own."""
 
 
 def dial_member(
     trust: Trust, node_id: str, kind: str, on_socket: Callable[[Socket], None], origin: str = ""
 ) -> PeerConnection:
-    """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`; `on_socket` as in `sockets.dial`.
+    """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`. `on_socket` is passed to `sockets.dial`.
 
     Raises `Refused` if either side refuses, and `OSError` or `Unavailable` if the member cannot be reached. Raises
     `NoReverseLink` if the member takes no link that the smaller id opens.
@@ -47,7 +47,7 @@ def dial_member(
 
 
 def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
-    """Refuse with a better reason when the untrusted root is another cluster's, by that cluster's own statement."""
+    """Ask a peer with an untrusted root for its cluster, and raise a clearer `Refused` if it has another or none."""
     try:
         stream = _dial(address, origin, tls.unverified())
     except (Unavailable, Rejected):

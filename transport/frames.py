@@ -1,7 +1,8 @@
-"""Frames: 4 bytes of length, big-endian, then one msgpack value of that many bytes. Pure.
+"""Encodes and decodes frames. A frame is its length in 4 big-endian bytes, and then one msgpack value of that length.
 
-Until the peer is authenticated, a frame has at most `HELLO_BYTES` and its containers at most `HELLO_ITEMS`; afterwards
-`FRAME_BYTES`. A frame that is too long is refused by its header alone, before memory is allocated for it.
+Until the peer is authenticated, a frame has at most `HELLO_BYTES` and its containers at most `HELLO_ITEMS` items.
+Afterwards a frame may have `FRAME_BYTES`. A frame that is too long is refused by its header alone, before memory is
+allocated for it.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from raftcluster.internal import limits
 
 HEADER_BYTES: Final = 4
 _LENGTH: Final = struct.Struct(">I")
-_ROOM: Final = 16 * limits.KIB  # a whole TLS record
+_ROOM: Final = 16 * limits.KIB
+"""Each read gets at least this much space, which is enough for a whole TLS record."""
 _INITIAL: Final = 2 * _ROOM
 _KEPT: Final = 256 * limits.KIB  # Larger buffers are released after use.
 
 
 def encode(value: Value) -> bytes:
-    """One frame. Raises `FrameError` when it would be longer than any peer accepts."""
+    """Return the frame for `value`. Raises `FrameError` if it would be longer than any peer accepts."""
     body = codec.pack(value)
     if len(body) > limits.FRAME_BYTES:
         raise FrameError(f"{len(body)} bytes where at most {limits.FRAME_BYTES} are allowed", subject="frame")
@@ -31,7 +33,7 @@ def encode(value: Value) -> bytes:
 
 
 class Decoder:
-    """Incremental decoder: read into `room()`, call `advance(count)`, take `values()`.
+    """Decodes frames as their bytes arrive. Read into `room()`, call `advance(count)`, and then take `values()`.
 
     The buffer holds at most one unfinished frame and one read. After a `FrameError` the connection must be closed.
     """
@@ -41,11 +43,13 @@ class Decoder:
         self._items = items
         self._buffer = bytearray(_INITIAL)
         self._view = memoryview(self._buffer)
-        self._start = 0  # of the first unfinished frame
-        self._end = 0  # of the received bytes
+        self._start = 0
+        """The first frame that is not decoded yet begins at this offset of the buffer."""
+        self._end = 0
+        """The received bytes end at this offset of the buffer."""
 
     def lift_limits(self) -> None:
-        """Accept frames up to `FRAME_BYTES`: the peer is authenticated."""
+        """Accept frames of up to `FRAME_BYTES` from now on. Call this once the peer is authenticated."""
         self._limit, self._items = limits.FRAME_BYTES, None
 
     @property
@@ -54,13 +58,13 @@ class Decoder:
         return self._end > self._start
 
     def room(self) -> memoryview:
-        """The buffer for the next read; valid until the next call of any method."""
+        """Return the buffer for the next read. It is valid until the next call of any method."""
         if len(self._buffer) - self._end < _ROOM:
             self._make_room()
         return self._view[self._end :]
 
     def advance(self, count: int) -> None:
-        """Add the first `count` bytes of `room()`."""
+        """Note that `count` bytes have been read into `room()`."""
         self._end += count
 
     def values(self) -> Iterator[Value]:
@@ -73,13 +77,13 @@ class Decoder:
             yield value
 
     def trim(self) -> None:
-        """Release the buffer of a large frame."""
+        """Return to a small buffer if a large frame has enlarged it, and it is empty now."""
         if not self.unfinished and len(self._buffer) > _KEPT:
             self._buffer = bytearray(_INITIAL)
             self._view = memoryview(self._buffer)
 
     def _pending(self) -> int | None:
-        """The length of the first frame; None until its header has arrived."""
+        """Return the length of the first frame, or None until its header has arrived."""
         if self._end - self._start < HEADER_BYTES:
             return None
         length: int = _LENGTH.unpack_from(self._buffer, self._start)[0]

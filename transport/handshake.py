@@ -1,4 +1,4 @@
-"""The hello exchange: the first frame of each side, and the checks on it. Pure.
+"""Makes and checks the *hello*, which is the first frame that each side sends. This module does no input or output.
 
 A hello states protocol, cluster, product, schema and kind of connection. The peer's identity comes from its certificate
 (`admit`), never from the hello. A refusal is sent as a frame of its own, so that both sides log the same reason.
@@ -16,7 +16,7 @@ from raftcluster.transport.refusals import REASONS, Refused
 
 PROTOCOL: Final = 1
 PROTOCOL_OLDEST: Final = 1
-"""The oldest protocol version that this one understands: the previous one, for rolling upgrades."""
+"""The oldest protocol version that this node speaks. An upgrade node by node needs that of the previous release."""
 
 RAFT: Final = "raft"
 SNAPSHOT: Final = "snapshot"
@@ -33,13 +33,14 @@ A node that takes no such link would log a refusal if the kind were `RAFT`. To t
 stream, which is closed unused.
 """
 NO_CLUSTER: Final = "00000000-0000-0000-0000-000000000000"
-"""The cluster in the hello of a host that has no node yet."""
+"""A host that has no node yet names this cluster id in its hello."""
 INSTANCE: Final = "instance"
-"""Field of the hello: drawn at each start, so that it tells a node from a copy of it."""
+"""This field of the hello is drawn at random at each start, so that peers can distinguish a node from a copy of it."""
 ROSTER: Final = "roster"
-"""Field of the hello, for members only: a digest of the settings with which the node admits hosts."""
+"""This field of the hello is a digest of the settings with which the node admits hosts. Only members are sent it."""
 
-_TEXT_CHARACTERS: Final = 500  # of a peer's text, in a log or an error
+_TEXT_CHARACTERS: Final = 500
+"""A peer's text is cut to this length before it goes into a log or an error."""
 
 
 def hello(cluster_id: str, kind: str, about: Mapping[str, Any]) -> dict[str, Value]:
@@ -109,7 +110,7 @@ def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) 
 
 
 def differing_machines(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> list[Any]:
-    """The state machines for which the nodes with these hellos must not link.
+    """Return the state machines for which the nodes with these hellos must not link.
 
     A machine's `schema` may differ only while one node is still `migrating` to what the other one has `migrated` to.
     `migrating` maps a machine to its coming schema, or to None if it is being removed. `migrated` is a list of
@@ -131,7 +132,7 @@ def _can_follow(behind: Mapping[str, Any], ahead: Mapping[str, Any], machine: st
 
 
 def refusal(frame: Mapping[str, Any]) -> Refused:
-    """The error for a peer's refusal frame, with its text truncated and made printable."""
+    """Return the error for a peer's refusal frame, with its text truncated and made printable."""
     reason = frame.get("refused")
     return Refused(
         reason if isinstance(reason, str) and reason in REASONS else "hello",
@@ -144,7 +145,7 @@ def refusal(frame: Mapping[str, Any]) -> Refused:
 def admit(
     subject: SubjectId, pin: bytes, cluster_id: str, peers: Mapping[str, Peer], label: Callable[[str], str] = str
 ) -> Peer:
-    """The member that a verified certificate with this subject and key belongs to. Raises `Refused`."""
+    """Return the member that a verified certificate with this subject and key belongs to. Raises `Refused`."""
     if subject.cluster_id != cluster_id:
         raise Refused(
             "cluster", f"certificate of cluster {subject.cluster_id}, this is {cluster_id}", subject=subject.node_id
@@ -169,18 +170,18 @@ def admit(
 
 
 def check_direction(dialler: str, acceptor: str, label: Callable[[str], str] = str) -> None:
-    """Refuse a hello of kind `RAFT` from the smaller id of a pair, which has to say `REVERSE`."""
+    """Raise `Refused` unless the dialler has the greater id. The other member must ask for a link with `REVERSE`."""
     if dialler <= acceptor:
         raise Refused("direction", f"{label(dialler)} is dialled by its peer, not the other way round", subject=dialler)
 
 
 def is_reverse(theirs: Value) -> bool:
-    """True for a hello that asks for a link by `REVERSE`."""
+    """Return True for a hello that asks for a link by `REVERSE`."""
     return isinstance(theirs, dict) and REVERSE.items() <= theirs.items()
 
 
 def printable(value: object) -> str:
-    """A peer's text on one line, truncated and without control characters; "" for anything else than text."""
+    """Return a peer's text shortened and without control characters, or "" if `value` is not text."""
     return "".join(c if c.isprintable() else "?" for c in value[:_TEXT_CHARACTERS]) if isinstance(value, str) else ""
 
 
@@ -193,7 +194,7 @@ def _product_name(product: str) -> str:
 
 
 def _valid_products(hello: Mapping[str, Any]) -> set[str]:
-    """Either side may know of a renaming that the other one has missed."""
+    """Return the product names that a hello declares valid. Its sender may know of a renaming that its peer missed."""
     names = hello.get("products")
     return {each for each in names if isinstance(each, str)} if isinstance(names, list) else set()
 

@@ -1,4 +1,4 @@
-"""The Python interpreter of the process that signs certificates (`mint.py`), and the packages that it is shown.
+"""Chooses the Python interpreter for the process that signs certificates (`mint.py`), and shows it its packages.
 
 `sys.executable` alone is not enough. In uWSGI or a frozen program it is no Python, and in isolated mode it does not
 find packages that were installed with `pip install --target` or `--user`.
@@ -61,7 +61,10 @@ if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
 
 
 def _folders() -> list[str]:
-    """In the order of `sys.path`, since a later folder may have another version of an earlier one's package."""
+    """Return the folders from which this process has imported the packages for signing.
+
+    They keep the order of `sys.path`, because a later folder may have another version of an earlier one's package.
+    """
     found = set()
     for name in _PACKAGES:
         module = sys.modules.get(name)

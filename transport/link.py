@@ -1,4 +1,4 @@
-"""An established link to a peer: non-blocking, used by the tick thread only.
+"""Sends and receives over an established link without blocking. It runs on the tick thread.
 
 Messages are dicts. Control frames are lists: `[PING, stamp]`, `[PONG, stamp]`, `[RELINK]`.
 """
@@ -20,10 +20,11 @@ from raftcluster.transport.trust import PeerConnection
 PING: Final = 0
 PONG: Final = 1
 RELINK: Final = 2
-"""Request to the end that dialled: open a new link, with the current certificates."""
+"""This control frame asks the end that has dialled to open a new link, with the current certificates."""
 
 READ_BYTES: Final = 256 * limits.KIB
-_WRITE_BYTES: Final = 256 * limits.KIB  # Encrypted at once. TLS never releases larger buffers.
+_WRITE_BYTES: Final = 256 * limits.KIB
+"""At most this much is encrypted at once, because TLS never shrinks a buffer that has grown."""
 
 
 class Link:
@@ -38,13 +39,13 @@ class Link:
         self.since = time.monotonic()
         self.heard = self.since
         self.confirmed = 0.0
-        """When the last ping was sent that the peer has answered: it has run after this time."""
+        """The time at which the last answered ping was sent. It proves that the peer was running after that time."""
         self.blocked = False
-        """The kernel's send buffer is full."""
+        """This is True while the kernel's send buffer is full."""
         self.relink_asked = False
-        """The peer has sent `RELINK`."""
+        """This is True if the peer has sent `RELINK`, until the mesh has handled that."""
         self.pending = False
-        """`receive` has left received messages for the next call: poll(2) does not report them."""
+        """This is True if `receive` has left messages in memory for its next call. epoll does not report those."""
         self._stream = connection.stream
         self._socket = connection.stream.socket
         self._channel = connection.stream.channel
@@ -54,15 +55,16 @@ class Link:
         self.descriptor = self._socket.fileno()
         self._queue: deque[bytes | memoryview] = deque()
         self.queued = 0
-        """Bytes accepted by `send` that the kernel has not taken yet."""
+        """The number of bytes that `send` has accepted and the kernel has not taken yet."""
         self._encrypted = memoryview(b"")
         self._pinged = 0.0
-        self._begun: float | None = None  # arrival of the first part of an unfinished frame
+        self._begun: float | None = None
+        """The time at which the first part of an unfinished frame arrived, or None if there is no such frame."""
         self._round_trip: float | None = None
         self._distance: float | None = None
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame; False when the queue is full."""
+        """Queue a frame. Returns False, and drops the frame, if the queue is full."""
         if self.queued + len(frame) > limits.LINK_QUEUE_BYTES:
             return False
         self._queue.append(frame)
@@ -122,11 +124,11 @@ class Link:
         self._begun = (self._begun or now) if decoder.unfinished else None
 
     def is_receiving(self, now: float) -> bool:
-        """True while the parts of an unfinished frame keep arriving."""
+        """Return True while the parts of an unfinished frame keep arriving."""
         return self._begun is not None and now - self.heard < limits.STALL_SECONDS
 
     def sweep(self, now: float) -> None:
-        """Send a ping when due. Raises `TimeoutError` for a silent link or an unfinished frame."""
+        """Send a ping if one is due. Raises `TimeoutError` if the link is silent or a frame takes too long."""
         if now - self.heard > limits.LINK_IDLE_SECONDS:
             raise TimeoutError(f"silent for {limits.LINK_IDLE_SECONDS} s")
         if self._begun is not None and now - self._begun > limits.FRAME_SECONDS:
@@ -142,17 +144,17 @@ class Link:
         self.send(frames.encode([RELINK]))
 
     def close(self) -> None:
-        """Close the connection; unread and unsent messages are dropped. Idempotent."""
+        """Close the connection; unread and unsent messages are dropped. A further call does no harm."""
         self._queue.clear()
         self.queued = 0
-        if not self._encrypted:  # Otherwise the alert would stand in the middle of a record.
+        if not self._encrypted:  # Otherwise the close alert of TLS would stand in the middle of a record.
             self._channel.end()
             with contextlib.suppress(OSError):  # Without the alert, the peer sees the end of the TCP connection.
                 self._socket.send(self._channel.drain())
         self._socket.close()
 
     def info(self, now: float) -> LinkInfo:
-        """The link's state. Thread: any."""
+        """Return the link's state. Any thread may call this."""
         return LinkInfo(
             peer=self.peer,
             address=self._stream.address,

@@ -22,13 +22,14 @@ from raftcluster.transport import sockets
 from raftcluster.transport.refusals import LOGGER
 from raftcluster.transport.sockets import Socket
 
-_NO_DESCRIPTORS_SECONDS: Final = 0.2  # pause when the process has no descriptors left
+_NO_DESCRIPTORS_SECONDS: Final = 0.2
+"""Accepting pauses this long when the process has no file descriptors left."""
 _IDLE_SECONDS: Final = 5.0
 """Without a connection a step ends after this time, which shows that the thread works."""
 
 
 class Listener:
-    """One accept thread, and one thread per connection until `serve` returns."""
+    """Accepts connections on one thread, and runs `serve` for each of them on a further thread."""
 
     def __init__(self, socket: Socket, serve: Callable[[Socket, str, Callable[[], None]], None]) -> None:
         """Prepare to accept connections at `socket`, and to pass each to `serve(socket, host, on_authenticated)`.
@@ -40,7 +41,8 @@ class Listener:
         self._stop = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._stopping = False
         self._condition = threading.Condition()
-        self._handshakes: dict[Socket, tuple[float, str]] = {}  # socket -> (begin, host), oldest first
+        self._handshakes: dict[Socket, tuple[float, str]] = {}
+        """Maps the socket of each running handshake to its starting time and its host. The oldest comes first."""
         self._threads: set[threading.Thread] = set()
         self._accepting = BackgroundTask("accept", self._accept)
         self._poller = select.poll()  # `select` fails for descriptors above 1,023.
@@ -87,7 +89,7 @@ class Listener:
         return 0.0
 
     def _wait_for_slot(self) -> bool:
-        """False when the listener is being closed."""
+        """Wait until a further handshake may begin. Returns False if the listener is being closed."""
         with self._condition:
             while not self._stopping and len(self._handshakes) >= limits.HANDSHAKES:
                 oldest, (since, _) = next(iter(self._handshakes.items()))
@@ -100,7 +102,7 @@ class Listener:
             return not self._stopping
 
     def _abort(self, sock: Socket) -> None:
-        """The caller holds the condition."""
+        """End the handshake on `sock`, and free its slot. The caller must hold `_condition`."""
         del self._handshakes[sock]
         sockets.abort(sock)
 

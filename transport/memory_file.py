@@ -1,4 +1,4 @@
-"""Files that exist in memory only and have no name in any directory: memfd_create(2).
+"""Creates files that exist in memory only and have no name in any directory, with memfd_create(2).
 
 A Python that was built against an old C library, as conda-forge's is, lacks the function and its constants, although
 the host has them. So the numbers are the kernel's, which are equal on all architectures, and the function is looked up
@@ -19,12 +19,15 @@ _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _F_ADD_SEALS: Final = 1033
 _SEALS: Final = 1 | 2 | 4 | 8
-"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+"""These bits are F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE. Together they forbid every change."""
 
 
 @contextmanager
 def memory_file(name: str, data: bytes) -> Iterator[int]:
-    """The descriptor of a sealed file with `data` that only this user can open. Raises `OSError`. Thread: any."""
+    """Yield the descriptor of a file with `data`, which cannot be changed and which only this user can open.
+
+    Raises `OSError` if it cannot be created. Any thread may call this.
+    """
     descriptor = _create(name, _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
     try:
         os.fchmod(descriptor, 0o600)

@@ -29,7 +29,7 @@ from raftcluster.transport import interpreter
 from raftcluster.transport.certificates import Minted, issue
 
 Signer = Callable[[str, int, Mapping[str, bytes], bytes], Minted]
-"""A function like `mint`."""
+"""The type of `mint`, and of any function that takes its place."""
 
 _PR_SET_DUMPABLE: Final = 4
 
@@ -87,8 +87,11 @@ def mint(
 
 
 def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
-    """Its output. None when the child took too long: it was killed, and its root key is gone."""
-    import subprocess  # The child imports this module, too, and starts faster without.
+    """Run `program` in a child process with `job` as its input, and return its output.
+
+    Returns None if the child took longer than `seconds`. It has then been killed, and its root key is gone.
+    """
+    import subprocess  # The child imports this module, too, and starts faster without this import.
 
     try:
         child = subprocess.run(
@@ -121,7 +124,7 @@ def _refusal(problem: str) -> Refusal:
 
 
 def run() -> None:
-    """Run `main`; errors go to standard error."""
+    """Run `main` and exit. An error is written to standard error."""
     try:
         sys.exit(main())
     except RaftclusterError as error:
@@ -129,7 +132,7 @@ def run() -> None:
 
 
 def main() -> int:
-    """Sign what standard input asks for. The exit status is 0 even for a rejected request, which the answer tells."""
+    """Sign what standard input asks for. A rejected request is reported in the answer, with the exit status 0."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_DUMPABLE)")

@@ -1,6 +1,6 @@
-"""One-way connections to servers outside the cluster, such as syslog receivers: TCP, TLS and UDP.
+"""Sends data over TCP, TLS or UDP to servers outside the cluster, such as syslog receivers.
 
-These servers acknowledge nothing. Only `finish` tells that one has read everything, by closing its side.
+These servers acknowledge nothing. The only sign that one has read everything is that it closes its side in `finish`.
 """
 
 from __future__ import annotations
@@ -14,23 +14,25 @@ from raftcluster.transport import sockets, tls
 from raftcluster.transport.ports import Address
 from raftcluster.transport.sockets import Socket
 
-_SLICE_SECONDS: Final = 0.5  # between two calls of `waits`
-_READS: Final = 16  # per call of `ended`: a server may send without end
+_SLICE_SECONDS: Final = 0.5
+"""While the server reads nothing, `send` calls `waits` at this interval."""
+_READS: Final = 16
+"""One call of `ended` reads at most this often, because a server may send without end."""
 
 
 class Files(NamedTuple):
-    """Paths of PEM files for TLS, "" for none."""
+    """Names the PEM files for a TLS connection. An empty path means that there is no such file."""
 
     ca: str = ""
-    """Trusted roots; by default those of the operating system."""
+    """The file with the trusted roots. Without it, those of the operating system are trusted."""
     certificate: str = ""
     """The client certificate."""
     key: str = ""
-    """Its private key; by default in the certificate's file."""
+    """The file with the client's private key. Without it, the key is read from the certificate's file."""
 
 
 class Outbound:
-    """One connection. Errors are `OSError`. Thread: one at a time."""
+    """Sends over one connection, and raises `OSError` if that fails. Only one thread at a time may use it."""
 
     def __init__(self, sock: Socket) -> None:
         self._socket = sock
@@ -51,7 +53,7 @@ class Outbound:
                     raise ConnectionAbortedError("given up: the receiver reads nothing") from None
 
     def ended(self) -> str | None:
-        """The reason why the connection has ended; None while it is open. Never blocks."""
+        """Return the reason why the connection has ended, or None while it is open. This never blocks."""
         self._socket.settimeout(0.0)
         try:
             for _ in range(_READS):
@@ -64,11 +66,11 @@ class Outbound:
         return None
 
     def pending(self) -> int:
-        """Sent bytes that the server's host has not acknowledged, over TCP and TLS."""
+        """Return the number of sent bytes that the server's host has not acknowledged. This needs TCP or TLS."""
         return sockets.unacknowledged(self._socket)
 
     def finish(self, seconds: float) -> bool:
-        """Close the sending half. True when the server has read everything and closed its side within `seconds`."""
+        """Close the sending half. Returns True if the server reads everything and closes its side within `seconds`."""
         end = time.monotonic() + seconds
         try:
             self._socket.settimeout(seconds)
@@ -108,7 +110,7 @@ def dial(
 
 
 def describe(error: Exception) -> str:
-    """The text of an error that this module has raised."""
+    """Return the text of an error that this module has raised."""
     if isinstance(error, Unavailable):
         return error.message
     if isinstance(error, OSError):

@@ -1,4 +1,4 @@
-"""The interface of the transport: addresses, identities, peers, events and `Links`. Pure."""
+"""Defines the interface of the transport, `Links`, and the addresses, identities, peers and events that it uses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 
 Address = tuple[str, int]
-"""(host name or IP address, port)."""
+"""An address is a host, given by its name or its IP address, and a port."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 _URI: Final = re.compile(r"raftcluster://([^/?#]+)/([1-9][0-9]{0,17})/([^/?#]+)\Z", re.ASCII)
@@ -19,7 +19,7 @@ _URI: Final = re.compile(r"raftcluster://([^/?#]+)/([1-9][0-9]{0,17})/([^/?#]+)\
 
 @dataclass(frozen=True, slots=True)
 class SubjectId:
-    """The subject of a node's certificate; as text, the URI that is its only subject alternative name.
+    """Says whose a node's certificate is. As text, it is the URI that is the certificate's only alternative name.
 
     Raises `Rejected` for an id that is not 1 to 64 plain characters, or a generation below 1.
     """
@@ -55,9 +55,9 @@ class Identity:
     node_id: str
     generation: int
     certificate: bytes
-    """PEM."""
+    """The certificate as PEM."""
     key: bytes
-    """PEM, not encrypted."""
+    """The private key as PEM, without encryption."""
 
     def __repr__(self) -> str:
         return f"Identity({self.cluster_id!r}, {self.node_id!r}, generation {self.generation}, key=<hidden>)"
@@ -71,15 +71,15 @@ class Peer:
     address: Address
     """The member advertises this address, which may differ from the one that it listens on.
 
-    It is resolved anew for each connection.
+    It is resolved again for each connection.
     """
     pins: frozenset[bytes]
-    """SHA-256 of the accepted public keys: one, or two while a generation changes."""
+    """The SHA-256 of each public key that is accepted for this member. There are two while a generation changes."""
     name: str = ""
 
     @property
     def label(self) -> str:
-        """The name for logs; the id if the name is not known."""
+        """The member's name for logs, or its id if the name is not known."""
         return self.name or self.node_id
 
 
@@ -108,7 +108,7 @@ Event = Up | Down | Message
 
 @dataclass(frozen=True, slots=True)
 class LinkInfo:
-    """The state of a link, for status."""
+    """Describes a link for the node's status."""
 
     peer: str
     address: str
@@ -116,17 +116,17 @@ class LinkInfo:
     dialled: bool
     """True on the node that opened the connection."""
     age: float
-    """Seconds since it was established."""
+    """The seconds since the link was established."""
     generation: int
-    """Of the peer's certificate."""
+    """The generation of the peer's certificate."""
     own_generation: int
-    """Of the certificate that this node uses on it."""
+    """The generation of the certificate that this node uses on the link."""
     round_trip: float | None
-    """Seconds, of the last ping; None before the first answer."""
+    """The round trip of the last answered ping in seconds, or None before the first answer."""
     queued: int
-    """Bytes accepted by `send` that the kernel has not taken yet."""
+    """The number of bytes that `send` has accepted and the kernel has not taken yet."""
     hello: Mapping[str, Value]
-    """The peer's statements about itself: product and version, schema, ... Its identity is never taken from here."""
+    """What the peer says about itself, such as its product and schema. Its identity is never taken from here."""
     distance: float | None = None
     """This is the least round trip of the last minutes in seconds, as the kernel has measured it, or None."""
 
@@ -144,9 +144,9 @@ class MessageStream(Protocol):
 
 
 class Links(Protocol):
-    """One ordered link per peer. The package's docstring states the guarantees.
+    """Keeps one ordered link to each peer. The package's docstring states the guarantees.
 
-    Thread: `poll`, `send`, `flush` and `drop` on the tick thread; everything else on any.
+    Only the tick thread may call `poll`, `send`, `flush` and `drop`. Any thread may call the other methods.
     """
 
     @property
@@ -196,9 +196,9 @@ class Links(Protocol):
         """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:
-        """Queue a message. False when there is no link or its queue is full: the message is dropped.
+        """Queue a message. Returns False, and drops the message, if there is no link or its queue is full.
 
-        True is no guarantee: the message is lost when the link fails. Raises `FrameError` for one longer than a frame.
+        Even a queued message is lost if the link fails. Raises `FrameError` if the message does not fit into a frame.
         """
 
     def flush(self) -> None:
@@ -211,7 +211,7 @@ class Links(Protocol):
         """End a waiting `poll`."""
 
     def links(self) -> dict[str, LinkInfo]:
-        """The established links."""
+        """Return the established links."""
 
     def close(self) -> None:
-        """Close everything and wait for the threads. Idempotent."""
+        """Close everything and wait for the threads. A further call does no harm."""

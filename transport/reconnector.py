@@ -1,4 +1,4 @@
-"""Keeps a peer connected: one thread per peer, with exponential backoff and jitter.
+"""Keeps a peer connected. Each peer has a thread that dials it, with growing and randomised pauses after failures.
 
 Either end dials, as one of them may be behind NAT. The smaller id lets the other one go first, and neither dials while
 the other's link is up.
@@ -28,7 +28,8 @@ from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
 
-_STABLE_SECONDS: Final = 1.0  # A link that ends sooner counts as a failed dial, against reconnect storms.
+_STABLE_SECONDS: Final = 1.0
+"""A link that ends sooner than this counts as a failed dial, so that it is not opened again without a pause."""
 
 
 class Reconnector(Background):
@@ -71,7 +72,11 @@ class Reconnector(Background):
         """The link over which the peer has asked for a new one while a dial was under way."""
         self._failures = 0
         self._not_before = 0.0
-        self._hurried = False  # since the last dial began: if that fails, the next one follows at once
+        self._hurried = False
+        """This is True if `hurry` was called since the last dial began.
+
+        If that dial fails, the next follows at once.
+        """
         self._socket: Socket | None = None
         self._failure_level = logging.INFO
         """Only the first of the failures between two links is logged at the level INFO."""
@@ -85,13 +90,13 @@ class Reconnector(Background):
             raise Unavailable(text, subject=self.node_id, remedy="allow this process more threads") from error
 
     def replace_link(self) -> None:
-        """Dial now, even if there is a link. Thread: any."""
+        """Dial now, even if there is a link. Any thread may call this."""
         with self._condition:
             self._wanted = True
         self.hurry()
 
     def hurry(self) -> None:
-        """End a pause between two dials, because the peer's address may have changed. Thread: any."""
+        """End a pause between two dials, because the peer's address may have changed. Any thread may call this."""
         with self._condition:
             self._hurried = True
             self._failures = 0
@@ -99,13 +104,13 @@ class Reconnector(Background):
             self._condition.notify()
 
     def on_up(self, connection: PeerConnection) -> None:
-        """The link is over `connection` now. Thread: any."""
+        """Note that `connection` has become the link to the peer. Any thread may call this."""
         with self._condition:
             self._accepted = None if connection.dialled else connection
             self._condition.notify()
 
     def on_lost(self, connection: PeerConnection, lived: float) -> None:
-        """The link over `connection` has ended after `lived` seconds. Thread: tick."""
+        """Note that the link over `connection` has ended after `lived` seconds. Runs on the tick thread."""
         with self._condition:
             if connection is self._accepted:
                 self._accepted = None
@@ -127,7 +132,7 @@ class Reconnector(Background):
                 self._dial_again(lived)
 
     def stop(self) -> None:
-        """End the thread soon; `join` waits for it. Thread: any."""
+        """End the thread soon; `join` waits for it. Any thread may call this."""
         with self._condition:
             self._closed.set()
             self._condition.notify()
@@ -218,5 +223,5 @@ class Reconnector(Background):
 
 
 def _is_newer(connection: PeerConnection, than: PeerConnection) -> bool:
-    """True when the peer's certificate is of a later generation."""
+    """Return True if the peer's certificate on `connection` is of a later generation than that on `than`."""
     return connection.certificate.subject.generation > than.certificate.subject.generation

@@ -1,4 +1,4 @@
-"""Refused connections: the reasons, the error that carries one, and a rate-limited log."""
+"""Defines the reasons and the error for a refused connection, and logs refusals at a limited rate."""
 
 from __future__ import annotations
 
@@ -41,13 +41,14 @@ REASONS: Final = {
     "busy": "too many connections of this kind",
     "rate": "too many connections without a certificate from this address",
 }
-"""Reason -> meaning, for documentation and logs. The reasons are part of the wire protocol."""
+"""Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
-_REMEMBERED: Final = 1_024  # Unauthenticated peers choose the keys, so their number is bounded.
+_REMEMBERED: Final = 1_024
+"""The log remembers at most this many pairs of reason and peer, because unauthenticated peers can cause new ones."""
 
 
 class Refused(LinkRefused):
-    """A connection refused by this node or by the peer, for one of `REASONS`."""
+    """This node or its peer has refused a connection, for one of the `REASONS`."""
 
     def __init__(
         self, reason: str, message: str, *, subject: str = "", remedy: str = "", by_peer: bool = False
@@ -59,7 +60,7 @@ class Refused(LinkRefused):
         self.by_peer = by_peer
 
     def frame(self) -> Value:
-        """The frame that tells the peer."""
+        """Return the frame that reports this refusal to the peer."""
         return {"refused": self.reason, "text": self.message, "remedy": self.remedy}
 
 
@@ -74,19 +75,20 @@ class HungUp(Refused):
 
 
 class RefusalLog:
-    """Counts and logs refusals. Thread: any."""
+    """Counts and logs refusals. Any thread may use it."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self.counts: Counter[str] = Counter()
-        """Refusals per reason since the start, logged or not."""
+        """The number of refusals for each reason since the start, including those that were not logged."""
         self._lock = threading.Lock()
         self._last: dict[tuple[str, str], tuple[float, int]] = {}
 
     def note(self, peer: str, refused: Refused) -> None:
         """Count a refusal, and log it unless the same reason and peer were logged within `REFUSAL_LOG_SECONDS`."""
         now = self._clock()
-        key = ("" if isinstance(refused, HungUp) else refused.reason, peer)  # It must not hide a warning.
+        # A hang-up has a key of its own, so that it does not suppress the warning about a real TLS error.
+        key = ("" if isinstance(refused, HungUp) else refused.reason, peer)
         with self._lock:
             self.counts[refused.reason] += 1
             logged, omitted = self._last.pop(key, (float("-inf"), 0))

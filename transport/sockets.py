@@ -1,4 +1,4 @@
-"""TCP and UDP sockets, and name resolution. The only module of the package that imports `socket`."""
+"""Opens sockets and resolves names. This is the only module of the package that imports `socket`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Socket = socket.socket
 
 BACKLOG: Final = 128
 _BIND_ADDRESS_NO_PORT: Final = 24
-"""Of ip(7): `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
+"""With this option of ip(7), `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
 _LISTENING: Final = "0A"
 _LEAST_ROUND_TRIP: Final = Struct("=148xI")
 """This reads the microseconds of `tcpi_min_rtt` from Linux's `struct tcp_info`."""
@@ -33,7 +33,7 @@ _NOT_MEASURED: Final = 2**32 - 1
 
 
 def _keepalive(idle: int, interval: int, count: int) -> tuple[tuple[int, int, int], ...]:
-    """Options for a TCP connection whose peer counts as lost after `idle` + `interval` * `count` seconds of silence."""
+    """Return the TCP options with which a peer counts as lost after `idle` + `interval` * `count` silent seconds."""
     return (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
         (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle),
@@ -48,7 +48,7 @@ _MEMBER: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
 )
 _EXTERNAL: Final = _keepalive(20, 5, 4)
-"""Without a limit for unacknowledged bytes: a server that reads nothing for a while is waited for."""
+"""The options for a server outside the cluster set no time limit for sent bytes, so it may stop reading for a while."""
 
 
 def listen(address: Address) -> Socket:
@@ -88,7 +88,7 @@ def reserve(host: str) -> Socket:
 
 
 def peer_credentials(transport: asyncio.BaseTransport) -> tuple[int, int, int]:
-    """(pid, uid, gid) of the process that has connected to a unix socket (SO_PEERCRED, unix(7))."""
+    """Return the pid, uid and gid of the process that has connected to a Unix socket (SO_PEERCRED, unix(7))."""
     credentials = Struct("3i")
     sock = transport.get_extra_info("socket")
     pid, uid, gid = credentials.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))
@@ -96,7 +96,7 @@ def peer_credentials(transport: asyncio.BaseTransport) -> tuple[int, int, int]:
 
 
 def accept(listener: Socket) -> tuple[Socket, Address] | None:
-    """Accept a connection; None when none is waiting. Raises `OSError` when the process has no descriptors left."""
+    """Accept a connection, or return None if none is waiting. Raises `OSError` if no file descriptor is left."""
     try:
         sock, address = listener.accept()
     except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -123,7 +123,7 @@ def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None],
 
 
 def dial_external(address: Address, datagrams: bool, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
-    """Connect to a server outside the cluster, by TCP or UDP; otherwise as `dial`."""
+    """Connect to a server outside the cluster as `dial` does, by UDP if `datagrams` is True and otherwise by TCP."""
     if datagrams:
         return _connect(address, socket.SOCK_DGRAM, deadline, on_socket, ())
     return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _EXTERNAL)
@@ -141,7 +141,7 @@ def _connect(
     for left, (family, _, protocol, resolved, local) in zip(range(len(found), 0, -1), found, strict=True):
         sock = None
         try:
-            sock = socket.socket(family, kind, protocol)  # fails for an IPv6 address on a kernel without IPv6
+            sock = socket.socket(family, kind, protocol)  # This fails for an IPv6 address on a kernel without IPv6.
             forks.release(sock.fileno())
             on_socket(sock)
             sock.settimeout(max(0.001, (deadline - time.monotonic()) / left))
@@ -161,7 +161,10 @@ def _connect(
 
 
 def origins(host: str, target: str) -> list[str]:
-    """The local addresses to try for a connection from `host` to the IP address `target`; "" is the kernel's choice."""
+    """Return the local addresses to try for a connection from `host` to the IP address `target`.
+
+    The address "" leaves the choice to the kernel.
+    """
     far = ip_address(target)
     for each in addresses(host) if host else ():
         near = ip_address(each)
@@ -171,35 +174,35 @@ def origins(host: str, target: str) -> list[str]:
 
 
 def sources(origin: str, host: str) -> str:
-    """The addresses from which `dial` connects to `host`, as text for a remedy; "" if there is none."""
+    """Return the addresses from which `dial` connects to `host`, as text for a remedy, or "" if there is none."""
     found = (each or source(far) for far in addresses(host) for each in origins(origin, far))
     return " or ".join(dict.fromkeys(filter(None, found)))
 
 
 def listeners(port: int) -> int:
-    """The number of TCP sockets that listen at `port` in this thread's network namespace (proc_net(5))."""
+    """Return the number of TCP sockets that listen at `port` in this thread's network namespace (proc_net(5))."""
     rows: list[list[str]] = []
     for name in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):  # a kernel without IPv6
+        with contextlib.suppress(OSError):  # A kernel without IPv6 lacks the second file.
             rows += map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines())
     return sum(row[1].endswith(f":{port:04X}") and row[3] == _LISTENING for row in rows)
 
 
 def abort(sock: Socket) -> None:
     """Make the thread that waits in `sock` fail now; that thread closes it."""
-    with contextlib.suppress(OSError):  # not connected, or closed already
+    with contextlib.suppress(OSError):  # The socket may not be connected yet, or be closed already.
         # `SSLSocket.shutdown` would remove the TLS state that the other thread is using.
         Socket.shutdown(sock, socket.SHUT_RDWR)
 
 
 def finish_sending(sock: Socket) -> None:
     """Close the sending half of a connection."""
-    with contextlib.suppress(OSError):  # closed already
+    with contextlib.suppress(OSError):  # The connection may be closed already.
         sock.shutdown(socket.SHUT_WR)
 
 
 def unacknowledged(sock: Socket) -> int:
-    """Bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
+    """Return the number of bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
@@ -219,13 +222,13 @@ def least_round_trip(sock: Socket) -> float | None:
 
 
 def bound(listener: Socket) -> Address:
-    """The local address of a socket."""
+    """Return the local address of a socket."""
     address = listener.getsockname()
     return str(address[0]), int(address[1])
 
 
 def peer_address(sock: Socket) -> str:
-    """The peer's address as text; "?" when the connection is closed."""
+    """Return the peer's address as text, or "?" if the connection is closed."""
     try:
         address = sock.getpeername()
     except OSError:
@@ -234,13 +237,13 @@ def peer_address(sock: Socket) -> str:
 
 
 def text(address: Address) -> str:
-    """host:port, with brackets around an IPv6 address."""
+    """Return the address as `host:port`, with brackets around an IPv6 address."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def addresses(host: str) -> list[str]:
-    """Resolve a host name; empty when that fails. Blocks while name servers answer."""
+    """Return the IP addresses of a host, or none if its name cannot be resolved. This waits for the name servers."""
     try:
         found = _resolve((host, 1))
     except OSError:
@@ -249,7 +252,10 @@ def addresses(host: str) -> list[str]:
 
 
 def name_of(address: str) -> str:
-    """The host name of an address, if it resolves to this address again; else "". Blocks while name servers answer."""
+    """Return the host name of an address if that name resolves back to the address, and otherwise "".
+
+    This waits for the name servers.
+    """
     try:
         name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower().removesuffix(".")
     except (OSError, ValueError):
@@ -258,7 +264,7 @@ def name_of(address: str) -> str:
 
 
 def is_local(address: str) -> bool:
-    """True for an address of this host. Sends nothing."""
+    """Return True for an address of this host. No packet is sent."""
     try:
         parsed = ip_address(address)
     except ValueError:
@@ -279,7 +285,7 @@ def is_local(address: str) -> bool:
 
 
 def source(address: str) -> str:
-    """The local address from which packets to `address` would be sent; "" without a route. Sends nothing."""
+    """Return the local address from which packets to `address` would leave, or "" without a route. None is sent."""
     try:
         family, _, _, where = _resolve((address, 9))[0]
         with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -294,7 +300,7 @@ def _resolve(address: Address, flags: int = 0, type: int = socket.SOCK_STREAM) -
         raise OSError(errno.EINVAL, f"{text(address)} is no address")
     try:
         found = socket.getaddrinfo(address[0] or None, address[1], type=type, flags=flags)
-    except ValueError as error:  # a name that cannot be encoded
+    except ValueError as error:  # The name cannot be encoded.
         raise OSError(errno.EINVAL, f"{text(address)} is no address") from error
     return [(family, kind, protocol, resolved) for family, kind, protocol, _, resolved in found]
 

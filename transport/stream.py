@@ -1,4 +1,4 @@
-"""A blocking connection with deadlines, for handshakes, joining, snapshots and other single exchanges."""
+"""Provides a blocking connection with deadlines, for handshakes, joining, snapshots and other single exchanges."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ _LINGER_BYTES: Final = 64 * limits.KIB
 
 
 class Stream:
-    """Values in both directions over one TLS connection.
+    """Sends and receives values over one TLS connection.
 
-    Thread: one at a time, never the tick thread. `abort` may be called from any other.
+    Only one thread at a time may use it, and never the tick thread. Any other thread may call `abort` meanwhile.
     """
 
     peer: str = ""
-    """The member's id, from its verified certificate; "" without one."""
+    """The peer's id from its verified certificate, or "" if it has none."""
     label: str = ""
     """The member's name for logs."""
     greeting: Value = None
     """The server's first frame on a connection without a client certificate: its hello, and "root" (PEM)."""
     peer_certificate: bytes | None = None
-    """PEM. Verified, except after `dial_untrusted`."""
+    """The peer's certificate (PEM). It is verified, except after `dial_untrusted` or `dial_any_cluster`."""
     certificate: bytes | None = None
-    """PEM of this end's certificate."""
+    """The certificate (PEM) of this end of the connection."""
     member: PeerCertificate | None = None
-    """The certificate by which the peer was admitted as a member; None for other peers."""
+    """The certificate by which the peer was admitted as a member, or None for other peers."""
     ends: float = float("inf")
-    """Monotonic time after which every call fails, whatever its own timeout."""
+    """After this time of the monotonic clock no call waits any longer, whatever its own timeout."""
 
     def __init__(self, sock: Socket, channel: Channel) -> None:
         self.socket = sock
@@ -102,14 +102,14 @@ class Stream:
         return values
 
     def close(self) -> None:
-        """Close the connection; unread values are dropped. Idempotent."""
+        """Close the connection; unread values are dropped. A further call does no harm."""
         self.channel.end()
         with contextlib.suppress(OSError):  # The peer may have closed it already.
             self._write(time.monotonic())
         self.socket.close()
 
     def abort(self) -> None:
-        """Make the thread that uses the stream fail now; that thread closes it. Thread: any."""
+        """Make the thread that uses the stream fail now; that thread closes it. Any thread may call this."""
         sockets.abort(self.socket)
 
     def close_with(self, value: Value = None) -> None:

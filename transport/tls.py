@@ -1,14 +1,14 @@
-"""TLS 1.3 with mutual authentication. The only module that imports `ssl`.
+"""Provides TLS 1.3 with mutual authentication. This is the only module that imports `ssl`.
 
 TLS runs through memory (`ssl.MemoryBIO`) and never over the socket itself. So a partial write never has to be repeated
 with the same buffer, and no plaintext stays pending inside TLS while the socket is quiet. Also, one system call moves
 up to 256 KiB instead of one record, and the same `Channel` serves blocking streams and polled links.
 
-Rules for the contexts (`Credentials`):
+The TLS contexts of `Credentials` follow these rules:
 
-* One pair of contexts per set of roots, because a context cannot forget a root.
-* No session tickets, so that every connection is authenticated in full.
-* No host names: the identity is the SAN URI and the pinned key.
+* Each set of roots gets its own pair of contexts, because a context cannot forget a root.
+* There are no session tickets, so that every connection is authenticated in full.
+* Host names are not checked. A peer is identified by the URI in its certificate, and by its pinned key.
 * Among members a certificate holds while its generation is trusted and its key is pinned, whatever its dates. Renewing
   needs links: a cluster that was switched off until all had expired, or that minted them while its clocks were ahead,
   could otherwise never renew them.
@@ -37,7 +37,7 @@ from raftcluster.transport.refusals import HungUp, Refused
 from raftcluster.transport.sockets import Socket
 
 _VERIFY: Final = {9: "not-yet-valid", 10: "expired", 18: "untrusted", 19: "untrusted", 20: "untrusted", 21: "untrusted"}
-"""OpenSSL's X509_V_ERR_* -> reason; anything else is "certificate"."""
+"""Maps OpenSSL's codes X509_V_ERR_* to the reasons for a refusal. Any other code gives the reason "certificate"."""
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
@@ -55,12 +55,12 @@ _ALERTS: Final = {
     "HTTP_REQUEST": "not-tls",
     "PACKET_LENGTH_TOO_LONG": "not-tls",
 }
-"""`SSLError.reason` -> reason; anything else is "tls"."""
+"""Maps values of `SSLError.reason` to the reasons for a refusal. Any other value gives the reason "tls"."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCertificate:
-    """A peer's verified certificate: see `Credentials.verify`."""
+    """Holds a peer's certificate that `Credentials.verify` has accepted."""
 
     pem: bytes
     subject: SubjectId
@@ -78,8 +78,8 @@ class Credentials:
     def __init__(self, identity: Identity, roots: Sequence[bytes], before: Credentials | None = None) -> None:
         """Make the credentials that replace those in `before`, if there are any.
 
-        Raises `Rejected` if the key, the certificate, the names and the roots do not belong together. The dates are
-        left to the peers.
+        Raises `Rejected` if the key, the certificate, the names and the roots do not belong together. The dates are not
+        checked.
         """
         subject = certificates.subject_of(identity.certificate)
         if subject != SubjectId(identity.cluster_id, identity.generation, identity.node_id):
@@ -116,11 +116,11 @@ class Credentials:
         return self.roots[self.identity.generation]
 
     def server_channel(self) -> Channel:
-        """TLS for an accepted connection."""
+        """Return a new TLS channel for a connection that this node has accepted."""
         return Channel(self._server, server_side=True)
 
     def client_channel(self) -> Channel:
-        """TLS for a connection to a member."""
+        """Return a new TLS channel for a connection that this node opens to a member."""
         return Channel(self._client, server_side=False)
 
     def verify(self, channel: Channel) -> PeerCertificate | None:
@@ -133,7 +133,7 @@ class Credentials:
         return None if der is None else self.verify_certificate(der)
 
     def verify_certificate(self, der: bytes) -> PeerCertificate:
-        """`verify` for the certificate of any TLS connection."""
+        """Do the same as `verify` for a certificate (DER) from any TLS connection."""
         try:
             pem = certificates.pem_of(der)
             subject = certificates.subject_of(pem)
@@ -151,12 +151,15 @@ class Credentials:
 
 
 def unverified() -> Channel:
-    """TLS without certificates on either side: the first step of joining."""
+    """Return a channel that shows no certificate and accepts any server. It serves the first step of joining."""
     return Channel(_context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_NONE), server_side=False)
 
 
 def rooted(root: bytes, *, check_dates: bool = True) -> Channel:
-    """TLS to a server with a certificate of this root (PEM), without one for the client: the second step of joining."""
+    """Return a channel that shows no certificate and accepts only a server with a certificate of `root` (PEM).
+
+    It serves the second step of joining.
+    """
     return Channel(
         _context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED, [root], check_dates=check_dates), server_side=False
     )
@@ -183,7 +186,7 @@ def temporary_web_context(identity: Identity) -> ssl.SSLContext:
 Context = ssl.SSLContext
 
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-"""Raised by a non-blocking read when nothing has arrived."""
+"""A non-blocking read raises one of these errors when nothing has arrived."""
 
 
 def connect_external(
@@ -221,24 +224,30 @@ def finish(sock: Socket) -> None:
 
 
 def reason(error: OSError) -> str:
-    """The description of a TLS error; "" for any other."""
+    """Return the description of a TLS error, or "" for any other."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the receiver's certificate: {error.verify_message}"
     return (error.reason or "").lower().replace("_", " ") if isinstance(error, ssl.SSLError) else ""
 
 
 class Channel:
-    """The TLS state of one connection, without its socket. Thread: one at a time."""
+    """Holds the TLS state of one connection, without its socket. Only one thread at a time may use it."""
 
     def __init__(self, context: ssl.SSLContext, *, server_side: bool) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self.is_drained = False
-        """`read_into` has nothing until the next `feed`. To find that out by an exception costs as much as a read."""
+        """This is True if `read_into` has nothing until the next `feed`.
+
+        Finding that out by an exception would cost as much as a read.
+        """
 
     def handshake(self) -> bool:
-        """Advance the handshake; True when complete. Raises `Refused`. In any case `drain` may have bytes to send."""
+        """Advance the handshake, and return True once it is complete.
+
+        Raises `Refused` if it fails. Whatever the outcome, `drain` may have bytes to send afterwards.
+        """
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -248,7 +257,7 @@ class Channel:
         return True
 
     def feed(self, ciphertext: bytes | memoryview) -> None:
-        """Add bytes received from the socket; b"" is its end."""
+        """Add bytes that were received from the socket. Empty bytes mean that the connection has ended."""
         self.is_drained = False
         if ciphertext:
             self._incoming.write(ciphertext)
@@ -256,7 +265,7 @@ class Channel:
             self._incoming.write_eof()
 
     def read_into(self, room: memoryview) -> int:
-        """Decrypt into `room` and return the number of bytes, 0 when more ciphertext is needed.
+        """Decrypt into `room` and return the number of bytes, which is 0 if more ciphertext is needed.
 
         Raises `ConnectionError` if the peer has closed the connection, and `Refused` for an alert or for bytes that are
         not TLS.
@@ -291,11 +300,11 @@ class Channel:
             return
 
     def drain(self) -> bytes:
-        """Take the ciphertext to send."""
+        """Remove and return the encrypted bytes that wait to be sent."""
         return self._outgoing.read()
 
     def peer_certificate(self) -> bytes | None:
-        """The peer's certificate (DER), verified or not; None when it sent none."""
+        """Return the peer's certificate (DER), verified or not, or None if it sent none."""
         return self._tls.getpeercert(binary_form=True)
 
 

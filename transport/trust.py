@@ -1,4 +1,4 @@
-"""The credentials and members that this node currently accepts. Shared by all threads of the transport."""
+"""Holds the credentials and the members that this node accepts at present, for all threads of the transport."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Trust:
         self.credentials = Credentials(identity, roots)
         self.peers: Mapping[str, Peer] = {}
         self.changed = False
-        """Set by each replacement. The tick thread clears it and checks its links again."""
+        """Each replacement sets this to True. The tick thread then clears it, and checks its links again."""
         self._former_labels: dict[str, str] = {}
         self._about = dict(about)
 
@@ -51,7 +51,7 @@ class Trust:
         return self.credentials.identity.cluster_id
 
     def label(self, node_id: str) -> str:
-        """The name of a member, or of one removed since the start, for logs; the id of any other node."""
+        """Return for logs the name of a member, or of one that was removed since the start, and otherwise `node_id`."""
         peer = self.peers.get(node_id)
         return self._former_labels.get(node_id, node_id) if peer is None else peer.label
 
@@ -69,7 +69,7 @@ class Trust:
         self.changed = True
 
     def hello(self, kind: str) -> dict[str, Value]:
-        """This node's hello for a connection of `kind`."""
+        """Return this node's hello for a connection of `kind`."""
         return handshake.hello(self.cluster_id, kind, self._about)
 
     def describe(self, about: Mapping[str, Value]) -> None:
@@ -77,7 +77,7 @@ class Trust:
         self._about = {**self._about, **about}
 
     def admit(self, certificate: PeerCertificate) -> Peer:
-        """The member with this certificate. Raises `Refused` when it is not a member, or not any more."""
+        """Return the member with this certificate. Raises `Refused` when it is not a member, or not any more."""
         subject = certificate.subject
         if subject.generation not in self.credentials.roots:
             trusted = ", ".join(map(str, sorted(self.credentials.roots)))
