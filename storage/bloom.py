@@ -28,14 +28,18 @@ class BloomFilter:
     def __init__(self, keys: int, bits_per_key: int) -> None:
         """With `keys` added, about 5 % of absent keys are false positives with 8 bits per key, and 1 % with 16."""
         words = 1 << ((keys * bits_per_key - 1) // 32).bit_length()
-        self._words, self._mask = array("I", [0]) * words, words - 1
+        self._words = array("I", [0]) * words
+        self._mask = words - 1
         self.left = keys
         """The number of new keys that can still be added before false positives become more frequent."""
 
     def add(self, keys: Iterable[bytes]) -> None:
-        words, mask, left = self._words, self._mask, self.left
+        words = self._words
+        mask = self._mask
+        left = self.left
         for hashed in map(hash, keys):
-            at, pattern = hashed >> 24 & mask, _PATTERNS[hashed >> 52]
+            at = hashed >> 24 & mask
+            pattern = _PATTERNS[hashed >> 52]
             if words[at] & pattern != pattern:
                 words[at] |= pattern
                 left -= 1

@@ -47,7 +47,9 @@ class Ranges:
             if not crc32(key) & _INNER:
                 self._hash.update(b"".join(parts))
                 ended.append(Range(key, self._rows + len(parts) // 3, self._hash.digest()))
-                self._hash, self._rows, parts = hashlib.sha256(), 0, []
+                self._hash = hashlib.sha256()
+                self._rows = 0
+                parts = []
         self._hash.update(b"".join(parts))
         self._rows += len(parts) // 3
         return ended

@@ -389,7 +389,8 @@ def archive(path: str | os.PathLike[str]) -> Path:
     not write there, it lies inside.
     """
     root = Path(path).absolute()
-    beside, inside = root.with_name(f"{root.name}-{DESTROYED}"), root / DESTROYED
+    beside = root.with_name(f"{root.name}-{DESTROYED}")
+    inside = root / DESTROYED
     usable = _is_ours(beside) if beside.exists() else os.access(root.parent, os.W_OK)
     return beside if usable and not inside.is_dir() else inside
 

@@ -129,7 +129,8 @@ class LogStore:
         self._writer.start()
 
     def load(self) -> LogImage:
-        image, self._image = self._image, None
+        image = self._image
+        self._image = None
         return image if image is not None and not self._ticket else self._read()
 
     def scrub(self) -> int:
@@ -228,7 +229,8 @@ class LogStore:
         """Write one durable frame. When it raises, nothing has changed."""
         if not records:
             return
-        state, most = self._state.copy(), 0
+        state = self._state.copy()
+        most = 0
         shorter: set[str] = set()
         for record in records:
             try:
@@ -277,7 +279,8 @@ class LogStore:
             self._ahead.join()
             self._ahead = None
         data = segment.frame(self._place.sequence, [self._state.start()])
-        new, self._ready = self._ready, None
+        new = self._ready
+        self._ready = None
         length = max(new.length if new else self._following(time.monotonic() - self._begun), needed + len(data))
         if bounded and sum(each.length for each in self._segments) + length > self._most_bytes:
             self._ready = new
@@ -386,7 +389,8 @@ class LogStore:
         if not found:
             self._begin(0, bounded=True)
             return replay.image()
-        data, left = b"", 0
+        data = b""
+        left = 0
         try:
             for path in found:
                 if not _NAME.fullmatch(path.name):
@@ -413,7 +417,8 @@ class LogStore:
 
     def _read(self) -> LogImage:
         """Read the durable part of the log from the disk. Any thread may call this."""
-        replay, place = Replay(), SegmentPosition(0, 0)
+        replay = Replay()
+        place = SegmentPosition(0, 0)
         try:
             with ExitStack() as files:
                 with self._reading:

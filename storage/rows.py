@@ -37,7 +37,8 @@ class RunIndex:
 
     def __init__(self, keys: int) -> None:
         """Make an empty index, each of whose hash tables has room for at least `keys` keys."""
-        self._mask, self._left = (4 << (keys // 3).bit_length()) - 1, 0
+        self._mask = (4 << (keys // 3).bit_length()) - 1
+        self._left = 0
         self._tables: list[array[int]] = []
 
     def enter(self, keys: Iterable[bytes], ordinal: int) -> None:
@@ -60,7 +61,8 @@ class RunIndex:
 
     def _place(self, slots: array[int], hashed: int) -> int:
         """Return the slot of the key with this hash, or the free slot that it would get."""
-        at, mark = hashed & self._mask, hashed >> 40 & 0xFFFFFF
+        at = hashed & self._mask
+        mark = hashed >> 40 & 0xFFFFFF
         while slots[at] and slots[at] >> 8 != mark:
             at = at + 1 & self._mask
         return at
@@ -85,8 +87,13 @@ class RowFinder:
         `keys` is a filter with all keys, if there is one. The newest of the `generations` comes first, and within each
         the oldest run.
         """
-        self._read, self._table, self._keys, self._generations = read, table, keys, generations
-        self._removed, self._failure, self._refusal = removed, failure, refusal
+        self._read = read
+        self._table = table
+        self._keys = keys
+        self._generations = generations
+        self._removed = removed
+        self._failure = failure
+        self._refusal = refusal
 
     def get(self, key: bytes, /) -> bytes | None:
         """Return the value of `key`, or None."""

@@ -201,7 +201,8 @@ class LogState:
             index = values[1]
             if index < 1 or (self.last and index != self.last + 1):
                 raise Damage(f"entry {index} does not follow {self.last}")
-            self.first, self.last = self.first or index, index
+            self.first = self.first or index
+            self.last = index
         elif kind == "vote":
             self.term, self.vote = values
         elif kind == "commit":
@@ -212,7 +213,8 @@ class LogState:
             elif kind == "cut":
                 self.first = max(self.first, values[0])
             if kind == "reset" or self.last < self.first:
-                self.first = self.last = 0
+                self.first = 0
+                self.last = 0
 
 
 class Replay:
@@ -248,7 +250,8 @@ class Replay:
                 self._apply(records)
             else:
                 self._begin(records, follows=number == self._next)
-            self.newest, end = end.offset, position
+            self.newest = end.offset
+            end = position
         if not end.offset:
             raise Damage(f"frame {number}, a segment's first, fails its checksum")
         self._next = end.sequence
@@ -260,7 +263,8 @@ class Replay:
             raise Damage("a segment does not begin with the log's state")
         state = LogState(*records[0][1:])
         if not follows:
-            self.state, self._entries = state, []
+            self.state = state
+            self._entries = []
         elif state != self.state:
             raise Damage(f"a segment begins with {state} and should with {self.state}")
 

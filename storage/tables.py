@@ -123,8 +123,10 @@ class _View:
 
     def __init__(self, transaction: Transaction, state: _State) -> None:
         self.env = state.env
-        handles = self.handles = state.handles
-        self.transaction, self.filters = transaction, state.filters
+        handles = state.handles
+        self.handles = handles
+        self.transaction = transaction
+        self.filters = state.filters
         self.generations = {
             table: [(each.index, [handles[run] for run in each.runs]) for each in reversed(found)]
             for table, found in state.generations.items()
@@ -216,7 +218,8 @@ def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:
 
 def _reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
     """Return the log index and the anchor from the database `checkpoint`, or None if no unit was written yet."""
-    index, anchor = transaction.get(INDEX, None, meta), transaction.get(ANCHOR, None, meta)
+    index = transaction.get(INDEX, None, meta)
+    anchor = transaction.get(ANCHOR, None, meta)
     return None if index is None or anchor is None else (int.from_bytes(index), anchor)
 
 
@@ -498,9 +501,12 @@ class LmdbTableStore:
     def _write(self, unit: Unit) -> bool:
         """Write `unit` in one transaction. Returns False if the tables have reached its index already."""
         with self._publishing:
-            handles, generations = dict(self._state.handles), dict(self._state.generations)
+            handles = dict(self._state.handles)
+            generations = dict(self._state.generations)
             filters = dict(self._state.filters)
-            due, bursts, unit_keys = 0.0, 0, sum(map(len, unit.changes.values()))
+            due = 0.0
+            bursts = 0
+            unit_keys = sum(map(len, unit.changes.values()))
             with self._env.write() as transaction:
                 before = _reached(transaction, self._meta)
                 if before is not None and unit.index <= before[0]:
@@ -517,7 +523,8 @@ class LmdbTableStore:
                     is_burst = self._bounds.is_burst(rows, changes, unit_keys)
                     most = self._most_runs(table, handles, rows) if found or is_burst else 0
                     if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
-                        most, length = max(1, most), self._bounds.full_run(rows)
+                        most = max(1, most)
+                        length = self._bounds.full_run(rows)
                         bursts += is_burst
                         generations[table] = runs.add(transaction, open_database, table, found, changes, most, length)
                         due += runs.due(transaction, handles, generations[table][0], len(changes), most * length)

@@ -203,7 +203,8 @@ def verify_leaf(
     turn `check_dates` off; `tls` says why.
     """
     cluster_id, generation = verify_root(root_pem, at=at, check_dates=check_dates)
-    leaf, root = _certificate(certificate_pem), _certificate(root_pem)
+    leaf = _certificate(certificate_pem)
+    root = _certificate(root_pem)
     _check_issued(leaf, root)
     subject = _subject(leaf)
     if (subject.cluster_id, subject.generation) != (cluster_id, generation):
@@ -261,7 +262,8 @@ def self_signed(key_pem: bytes, hosts: Sequence[str], days: int) -> bytes:
             names.append(x509.IPAddress(ipaddress.ip_address(host)))
         except ValueError:
             names.append(x509.DNSName(host.encode("idna").decode()))
-    key, subject = _key(key_pem), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, hosts[0][:64])])
+    key = _key(key_pem)
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, hosts[0][:64])])
     return (
         _certificate_builder(subject, subject, key.public_key(), datetime.datetime.now(datetime.UTC), days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -470,7 +472,8 @@ def _subject(certificate: x509.Certificate) -> SubjectId:
 
 
 def _root_subject(root: x509.Certificate) -> tuple[str, int]:
-    oids, values = [attribute.oid for attribute in root.subject], [str(attribute.value) for attribute in root.subject]
+    oids = [attribute.oid for attribute in root.subject]
+    values = [str(attribute.value) for attribute in root.subject]
     try:
         limits = root.extensions.get_extension_for_class(x509.BasicConstraints).value
     except (x509.ExtensionNotFound, ValueError) as error:
@@ -490,7 +493,8 @@ def _check_issued(certificate: x509.Certificate, issuer: x509.Certificate) -> No
 
 def _check_dates(certificate: x509.Certificate, what: str, at: datetime.datetime | None) -> None:
     now = at or datetime.datetime.now(datetime.UTC)
-    first, last = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    first = certificate.not_valid_before_utc
+    last = certificate.not_valid_after_utc
     remedy = "check the clock; a running majority renews certificates by itself"
     if now < first:
         raise Rejected(f"{what} is valid from {first:%Y-%m-%d %H:%M} UTC on", subject=what, remedy=remedy)

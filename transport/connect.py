@@ -71,7 +71,8 @@ def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
 def _dial_member(
     trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socket], None], origin: str
 ) -> PeerConnection:
-    deadline, node_id = time.monotonic() + limits.HANDSHAKE_SECONDS, peer.node_id
+    deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
+    node_id = peer.node_id
     credentials = trust.credentials
     stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin), credentials.client_channel())
     with _closed_on_error(stream):

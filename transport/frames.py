@@ -50,7 +50,8 @@ class Decoder:
 
     def lift_limits(self) -> None:
         """Accept frames of up to `FRAME_BYTES` from now on. Call this once the peer is authenticated."""
-        self._limit, self._items = limits.FRAME_BYTES, None
+        self._limit = limits.FRAME_BYTES
+        self._items = None
 
     @property
     def unfinished(self) -> bool:
@@ -71,7 +72,11 @@ class Decoder:
         """Decode the complete frames. Raises `FrameError` at the first malformed one."""
         while (length := self._pending()) is not None and (end := self._start + HEADER_BYTES + length) <= self._end:
             body = self._view[end - length : end]
-            self._start, self._end = (0, 0) if end == self._end else (end, self._end)
+            if end == self._end:
+                self._start = 0
+                self._end = 0
+            else:
+                self._start = end
             value = codec.unpack(body, limit_bytes=self._limit, items=self._items)
             codec.check_nesting(value)
             yield value
@@ -107,4 +112,5 @@ class Decoder:
             grown[:held] = self._view[self._start : self._end]
             self._buffer = grown
             self._view = memoryview(grown)
-        self._start, self._end = 0, held
+        self._start = 0
+        self._end = held

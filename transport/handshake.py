@@ -116,13 +116,15 @@ def differing_machines(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> li
     `migrating` maps a machine to its coming schema, or to None if it is being removed. `migrated` is a list of
     machines.
     """
-    mine, other = ours["schema"], theirs["schema"]
+    mine = ours["schema"]
+    other = theirs["schema"]
     names = sorted({name for name in (*mine, *other) if mine.get(name) != other.get(name)}, key=str)
     return [name for name in names if not _can_follow(ours, theirs, name) and not _can_follow(theirs, ours, name)]
 
 
 def _can_follow(behind: Mapping[str, Any], ahead: Mapping[str, Any], machine: str) -> bool:
-    migrating, migrated = behind.get("migrating"), ahead.get("migrated")
+    migrating = behind.get("migrating")
+    migrated = ahead.get("migrated")
     return (
         isinstance(migrating, dict)
         and isinstance(migrated, list)

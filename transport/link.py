@@ -93,8 +93,10 @@ class Link:
         """
         while self._unread:
             self._handle(self._unread.popleft(), events)
-        channel, decoder = self._channel, self._decoder
-        budget, left = limits.LINK_BURST_BYTES, limits.LINK_BURST_MESSAGES
+        channel = self._channel
+        decoder = self._decoder
+        budget = limits.LINK_BURST_BYTES
+        left = limits.LINK_BURST_MESSAGES
         more = True
         self.pending = False
         while True:
@@ -104,7 +106,8 @@ class Link:
                     self._begun = None
                     left -= 1
                     if left <= 0:
-                        self.heard, self.pending = now, True
+                        self.heard = now
+                        self.pending = True
                         return
             if not channel.is_drained and (count := channel.read_into(decoder.room())):
                 decoder.advance(count)
@@ -173,7 +176,8 @@ class Link:
         first = self._queue.popleft()
         if len(first) > _WRITE_BYTES:
             view = memoryview(first)
-            first, rest = view[:_WRITE_BYTES], view[_WRITE_BYTES:]
+            first = view[:_WRITE_BYTES]
+            rest = view[_WRITE_BYTES:]
             self._queue.appendleft(rest)
         batch = [first]
         size = len(first)
@@ -193,7 +197,8 @@ class Link:
             case [int(kind), float(stamp)] if kind == PING:
                 self.send(frames.encode([PONG, stamp]))
             case [int(kind), float(stamp)] if kind == PONG:
-                self.confirmed, self._round_trip = stamp, max(0.0, time.monotonic() - stamp)
+                self.confirmed = stamp
+                self._round_trip = max(0.0, time.monotonic() - stamp)
             case [int(kind)] if kind == RELINK:
                 self.relink_asked = True
             case _:

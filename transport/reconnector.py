@@ -150,7 +150,8 @@ class Reconnector(Background):
             with self._condition:
                 self._failures = 0
                 self._socket = None
-                self._newest, self._dialling = connection, False
+                self._newest = connection
+                self._dialling = False
                 if not self._delay:  # The peer closes its own link for this one.
                     self._accepted = None
                 if self._relink is not None and not _is_newer(connection, self._relink):
@@ -196,8 +197,10 @@ class Reconnector(Background):
                     turn_at = turn_at or self._turns.take(self.node_id, now)
                     pause = turn_at - now
                 if is_wanted and pause <= 0:
-                    self._wanted = self._hurried = False
-                    self._dialling, self._relink = True, None
+                    self._wanted = False
+                    self._hurried = False
+                    self._dialling = True
+                    self._relink = None
                     return True
                 self._condition.wait(pause if is_wanted else None)
             return False

@@ -55,7 +55,8 @@ class Refused(LinkRefused):
     ) -> None:
         super().__init__(message, subject=subject, remedy=remedy)
         if reason == "cluster":
-            self.code, self.exit_code = OtherCluster.code, OtherCluster.exit_code
+            self.code = OtherCluster.code
+            self.exit_code = OtherCluster.exit_code
         self.reason = reason
         self.by_peer = by_peer
 
