@@ -16,7 +16,7 @@ from zlib import crc32
 from raftcluster.storage.ports import Row
 
 RANGE_BITS: Final = 8
-_INNER: Final = 2**RANGE_BITS - 1
+_RANGE_MASK: Final = 2**RANGE_BITS - 1
 _LENGTHS: Final = Struct(">HI")
 
 
@@ -44,7 +44,7 @@ class Ranges:
         lengths = _LENGTHS.pack
         for key, value in rows:
             parts += (lengths(len(key), len(value)), key, value)
-            if not crc32(key) & _INNER:
+            if not crc32(key) & _RANGE_MASK:
                 self._hash.update(b"".join(parts))
                 ended.append(Range(key, self._rows + len(parts) // 3, self._hash.digest()))
                 self._hash = hashlib.sha256()

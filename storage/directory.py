@@ -47,7 +47,7 @@ DESTROYED: Final = "destroyed"
 """The name of the folder that keeps the records of destroyed clusters. `archive` says where it is."""
 
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
-_UNFINISHED: Final = {
+_LEFTOVER_NAMES: Final = {
     *_FOLDERS,
     "LOCK",
     "node.json",
@@ -61,13 +61,13 @@ _UNFINISHED: Final = {
 }
 """An interrupted `create` may leave these names, and so may a host that is killed while it waits for its cluster."""
 
-_NODE: Final[dict[str, type]] = {
+_NODE_FIELDS: Final[dict[str, type]] = {
     **dict.fromkeys(("node_id", "name", "cluster_id", "cluster", "founder", "product"), str),
     **dict.fromkeys(("listen", "advertise"), list),
     "lab": bool,
 }
 """The fields of every node.json, and their types."""
-_NEW: Final = (
+_CREATION_REMEDY: Final = (
     "raftcluster init or join; a member that has lost its data joins with a token of raftcluster members replace"
 )
 
@@ -89,10 +89,10 @@ class DataDirectory:
         self.control_socket = path / "control.sock"
         self._lock = lock
         self._updating = threading.Lock()
-        self._files = [f"{path.resolve()}/{name}" for name in ("log/", "tables/", "local/", EVENTS)]
+        self._closed_in_forks = [f"{path.resolve()}/{name}" for name in ("log/", "tables/", "local/", EVENTS)]
         if lock is not None:
             forks.release(lock)
-            forks.release_files(self._files)
+            forks.release_files(self._closed_in_forks)
 
     @classmethod
     def create(cls, path: str | os.PathLike[str]) -> DataDirectory:
@@ -107,7 +107,7 @@ class DataDirectory:
             before = {"existed": root.exists(), "made": made}
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
             _check_unused(root)  # Not even the lock file may be written into a directory that has other content.
-            directory = cls(root, _locked(root))
+            directory = cls(root, _take_lock(root))
             try:
                 _check_unused(root)  # Another process may have created it meanwhile.
                 for folder in _FOLDERS:
@@ -135,7 +135,7 @@ class DataDirectory:
                 version = read_file(root / "VERSION").decode("utf-8", "replace")[:80].strip()
             except (FileNotFoundError, NotADirectoryError) as error:
                 raise StorageRefusal(
-                    f"{root} is no data directory", subject=str(root), remedy=f"create it: {_NEW}"
+                    f"{root} is no data directory", subject=str(root), remedy=f"create it: {_CREATION_REMEDY}"
                 ) from error
             if version != VERSION:
                 raise DataVersion(
@@ -143,7 +143,7 @@ class DataDirectory:
                     subject=str(root),
                     remedy="install the version that wrote it, or join again with an empty directory",
                 )
-            return cls(root, _locked(root))
+            return cls(root, _take_lock(root))
 
     @classmethod
     def begin(cls, path: str | os.PathLike[str], unfinished: Callable[[Path], bool]) -> DataDirectory:
@@ -159,7 +159,7 @@ class DataDirectory:
             directory = cls.open(root)
             try:
                 if not unfinished(root) and not _is_new(root):
-                    raise _taken(root)
+                    raise _exists_error(root)
             except BaseException:
                 directory.close()
                 raise
@@ -181,7 +181,7 @@ class DataDirectory:
     def add_folders(self, names: Iterable[str]) -> None:
         """Have a fork of this process close its copies of the open files in these folders, as it does for the log."""
         prefixes = [f"{self.path.resolve()}/{name}/" for name in names]
-        self._files += prefixes
+        self._closed_in_forks += prefixes
         forks.release_files(prefixes)
 
     def close(self) -> None:
@@ -191,7 +191,7 @@ class DataDirectory:
             fcntl.flock(self._lock, fcntl.LOCK_UN)
             os.close(self._lock)
             self._lock = None
-            forks.forget_files(self._files)
+            forks.forget_files(self._closed_in_forks)
 
     def __enter__(self) -> DataDirectory:
         return self
@@ -234,7 +234,7 @@ class DataDirectory:
         file = self.path / "node.json"
         node = read_object(file)
         if node is None:
-            raise StorageRefusal(f"{self.path} belongs to no node yet", subject=str(file), remedy=_NEW)
+            raise StorageRefusal(f"{self.path} belongs to no node yet", subject=str(file), remedy=_CREATION_REMEDY)
         check_node(node, file)
         return node
 
@@ -271,22 +271,22 @@ def _check_unused(root: Path) -> None:
     """Raise `StorageRefusal` for a directory with other files than those of an interrupted `create`."""
     present = own_names(root)
     if "VERSION" in present:
-        raise _taken(root)
-    if strange := present - _UNFINISHED:
+        raise _exists_error(root)
+    if unexpected := present - _LEFTOVER_NAMES:
         raise StorageRefusal(
-            f"{root} is not empty: it holds {min(strange)}", subject=str(root), remedy="name another directory"
+            f"{root} is not empty: it holds {min(unexpected)}", subject=str(root), remedy="name another directory"
         )
 
 
 def _is_new(root: Path) -> bool:
     """Return True if nothing has been written since `create`, except unfinished files."""
-    names = own_names(root) - _UNFINISHED - {"VERSION"}
+    names = own_names(root) - _LEFTOVER_NAMES - {"VERSION"}
     return all(name.startswith(".") and name.endswith(".new") for name in names) and not any(
         entry for folder in _FOLDERS for entry in (root / folder).iterdir()
     )
 
 
-def _taken(root: Path) -> StorageRefusal:
+def _exists_error(root: Path) -> StorageRefusal:
     return StorageRefusal(f"{root} is a data directory already", subject=str(root), remedy="open it, or name another")
 
 
@@ -363,7 +363,7 @@ def read_object(file: Path) -> dict[str, Any] | None:
 
 def check_node(node: Any, file: Path) -> None:
     """Check the content of a node.json, read from `file`. Raises `StorageFailed`."""
-    if not isinstance(node, dict) or not all(isinstance(node.get(name), kind) for name, kind in _NODE.items()):
+    if not isinstance(node, dict) or not all(isinstance(node.get(name), kind) for name, kind in _NODE_FIELDS.items()):
         raise damaged(file, "the node's identity is missing")
     for host, port in (each if len(each) == 2 else ("", "") for each in (node["listen"], node["advertise"])):
         if not isinstance(host, str) or type(port) is not int:
@@ -413,7 +413,7 @@ def _is_ours(folder: Path) -> bool:
     return stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o022
 
 
-def _locked(root: Path) -> int:
+def _take_lock(root: Path) -> int:
     """Lock the directory and return the lock's descriptor. Raises `StorageRefusal` with the process that holds it."""
     descriptor = os.open(root / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:

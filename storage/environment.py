@@ -87,7 +87,7 @@ class Environment:
         self.path = path
         self.is_closed = False
         self._read_ahead = read_ahead
-        self._data = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
+        self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
             path.mkdir(mode=0o700, exist_ok=True)
         except PermissionError as error:
@@ -95,7 +95,7 @@ class Environment:
         except OSError as error:
             raise StorageRefusal(f"cannot create {path}: {error.strerror}", subject=str(path)) from error
         # The other environment, the threads and the heap need address space, too.
-        self._env = self._opened(min(map_bytes, (_address_space() or 4 * map_bytes) // 4))
+        self._env = self._open_lmdb(min(map_bytes, (_address_space() or 4 * map_bytes) // 4))
         try:
             sync_directory(path)  # LMDB syncs its files but not their directory entries.
         except OSError as error:
@@ -153,8 +153,8 @@ class Environment:
         LMDB resets its lock file when no process has it open, so a crash between the two renames does no harm.
         """
         try:
-            os.replace(f"{self._data}-lock", self.path / LOCK)
-            os.replace(self._data, self.path / DATA)
+            os.replace(f"{self._data_file}-lock", self.path / LOCK)
+            os.replace(self._data_file, self.path / DATA)
             sync_directory(self.path)
         except OSError as error:
             raise disk.failed(self.path, f"replacing the files in {self.path} failed: {error.strerror}") from error
@@ -164,9 +164,9 @@ class Environment:
         self.is_closed = True
         self._env.close()
 
-    def _opened(self, map_bytes: int) -> lmdb.Environment:
-        data = str(self._data)
-        is_draft = self._data.name != DATA
+    def _open_lmdb(self, map_bytes: int) -> lmdb.Environment:
+        data = str(self._data_file)
+        is_draft = self._data_file.name != DATA
         # LMDB would block on a pipe.
         if os.path.exists(data) and not os.path.isfile(data):
             raise disk.corrupt(self.path, "data.mdb is no regular file")
@@ -185,29 +185,29 @@ class Environment:
         except lmdb.Error as error:
             raise self.refusal(error) from error
         try:
-            self._lengthen(env)
+            self._extend_truncated_file(env)
         except OSError as error:
             env.close()
             raise disk.corrupt(self.path, f"its length is invalid: {error.strerror}") from error
         return env
 
-    def _lengthen(self, env: lmdb.Environment) -> None:
+    def _extend_truncated_file(self, env: lmdb.Environment) -> None:
         """Extend a truncated file with zeros, which LMDB recognises as corrupt.
 
         Reading the map beyond the end of the file would raise SIGBUS. A healthy file may also be shorter, if its last
         pages were freed before they were written.
         """
         size = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
-        if self._data.stat().st_size < size:
-            os.truncate(self._data, size)
+        if self._data_file.stat().st_size < size:
+            os.truncate(self._data_file, size)
 
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
         """Return this library's error for an error of LMDB. The module's docstring says what each one means."""
         reason = str(error)
         is_unmapped = isinstance(error, lmdb.MemoryError)
-        if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (most := _address_space()):
+        if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (limit_bytes := _address_space()):
             return (StorageFailed if is_unmapped else StorageFull)(
-                f"{self.path} does not fit into its share of this process's address space of {most} bytes",
+                f"{self.path} does not fit into its share of this process's address space of {limit_bytes} bytes",
                 subject=str(self.path),
                 remedy="raise that limit (ulimit -v, LimitAS=) and restart the node",
             )

@@ -57,11 +57,11 @@ class Image:
         }
         if self._snapshot is not None:
             for table, chunks in groupby(self._snapshot.chunks, itemgetter(0)):
-                yield from self._table(table, (rows for _, rows in chunks), changes.pop(table, {}))
+                yield from self._table_chunks(table, (rows for _, rows in chunks), changes.pop(table, {}))
         for table in sorted(changes):
-            yield from self._table(table, (), changes[table])
+            yield from self._table_chunks(table, (), changes[table])
 
-    def _table(self, table: str, stored: Iterable[list[Row]], changes: Changes) -> Iterator[Chunk]:
+    def _table_chunks(self, table: str, stored: Iterable[list[Row]], changes: Changes) -> Iterator[Chunk]:
         """Yield the stored rows of one table in key order, with `changes` applied to them."""
         keys = sorted(changes)
         at = 0

@@ -43,8 +43,8 @@ MANY_SEGMENTS: Final = 16
 SUFFIX: Final = ".segment"
 NEXT: Final = "next"
 
-_NAME: Final = re.compile(r"[0-9a-f]{16}\.segment")
-_FREEING: Final = {"cut", "reset"}
+_SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}\.segment")
+_FREEING_KINDS: Final = {"cut", "reset"}
 """After a record of one of these kinds, old segments may be removed."""
 _ZEROS: Final = bytes(256 * limits.KIB)
 
@@ -86,7 +86,7 @@ class LogStore:
         """The reason for the health "full" or "failed"."""
         self._changed = threading.Condition()
         """Wakes the threads in `block` when a ticket becomes durable or the health changes."""
-        self._blocked = 0
+        self._blocked_threads = 0
         """The number of threads that wait in `block`."""
         self._queue: SimpleQueue[tuple[int, Sequence[Record]] | None] = SimpleQueue()
         self._closed = False
@@ -94,36 +94,36 @@ class LogStore:
         self._segments: list[_Segment] = []
         """The segments, the oldest first. Frames are written to the last one.
 
-        Once the log is open, the list is replaced as a whole, while `_reading` is held.
+        Once the log is open, the list is replaced as a whole, while `_segments_lock` is held.
         """
         self._place = SegmentPosition(0, 1)
         """The next frame goes to this position in the last segment, and everything before it is durable.
 
-        It is changed only while `_reading` is held.
+        It is changed only while `_segments_lock` is held.
         """
-        self._reading = threading.Lock()
+        self._segments_lock = threading.Lock()
         """This lock is held while a reader opens the files, and while the writer changes `_segments` or `_place`."""
         self._state = LogState()
         """The state of the log after all durable records. Only the writer thread uses it."""
         self._file = -1
-        self._left = 0
+        self._torn_bytes = 0
         """The length of a frame that a full disk may have taken in part. It must be erased before the next write."""
-        self._begun = time.monotonic()
+        self._segment_begun_at = time.monotonic()
         """The time at which the last segment was begun, by the monotonic clock."""
         self._ahead: threading.Thread | None = None
         """The thread that fills the next segment with zeros."""
-        self._ready: _Segment | None = None
+        self._next_segment: _Segment | None = None
         """The next segment, once it is filled. It gets its name and number when it is used."""
         try:
             if not path.exists():
                 path.mkdir(mode=0o700)
                 sync_directory(path.parent)
-            self._image: LogImage | None = self._opened()
+            self._image: LogImage | None = self._recover()
         except OSError as error:
-            self._release()
-            raise self._refusal(error) from error
+            self._close_files()
+            raise self._translate_error(error) from error
         except BaseException:
-            self._release()
+            self._close_files()
             raise
         self._writer = threading.Thread(target=self._run, name="raftcluster-log", daemon=True)
         self._writer.start()
@@ -156,9 +156,9 @@ class LogStore:
 
     def block(self) -> int:
         with self._changed:
-            self._blocked += 1
+            self._blocked_threads += 1
             self._changed.wait_for(lambda: self._durable >= self._ticket or self.health != "ok" or self._closed)
-            self._blocked -= 1
+            self._blocked_threads -= 1
             if self._durable >= self._ticket:
                 return self._ticket
             refused = self._refused or disk.failed(self._path, "the log is closed")
@@ -171,7 +171,7 @@ class LogStore:
             self._closing.set()
             self._queue.put(None)
             self._writer.join()
-            self._release()
+            self._close_files()
 
     # --- the writer thread
 
@@ -185,7 +185,7 @@ class LogStore:
                     self._attempt(waiting)
         except Exception as error:
             logger.exception("the log writer stopped")
-            self._become("failed", disk.failed(self._path, f"the log writer stopped: {error!r}"))
+            self._set_health("failed", disk.failed(self._path, f"the log writer stopped: {error!r}"))
 
     def _gather(self, waiting: list[tuple[int, Sequence[Record]]]) -> bool:
         """Add the queued records to `waiting`, and return False if the log is closing.
@@ -213,8 +213,8 @@ class LogStore:
         self.on_durable(ticket)
         self._durable = ticket
         if self.health == "full":
-            self._become("ok", None)
-        if self._blocked:
+            self._set_health("ok", None)
+        if self._blocked_threads:
             self._notify()
 
     def _notify(self) -> None:
@@ -222,46 +222,46 @@ class LogStore:
             self._changed.notify_all()
 
     def _on_error(self, error: OSError | RaftclusterError) -> None:
-        refusal = self._refusal(error) if isinstance(error, OSError) else error
-        self._become("full" if isinstance(refusal, StorageFull) else "failed", refusal)
+        refusal = self._translate_error(error) if isinstance(error, OSError) else error
+        self._set_health("full" if isinstance(refusal, StorageFull) else "failed", refusal)
 
     def _write(self, records: Sequence[Record]) -> None:
         """Write one durable frame. When it raises, nothing has changed."""
         if not records:
             return
         state = self._state.copy()
-        most = 0
-        shorter: set[str] = set()
+        last_index = 0
+        removal_kinds: set[str] = set()
         for record in records:
             try:
                 state.apply(record)
             except Damage as error:
                 raise StorageFailed(f"{self._path}: {error}", subject=str(self._path)) from error
             if record[0] == "append":
-                most = max(most, record[2])
+                last_index = max(last_index, record[2])
             elif record[0] in segment.SHORTER:
-                shorter.add(record[0])
-        if not shorter & _FREEING and not disk.has_space(self._path):
+                removal_kinds.add(record[0])
+        if not removal_kinds & _FREEING_KINDS and not disk.has_space(self._path):
             raise disk.full(self._path, "the file system is nearly full")
-        if self._left:
-            _erase(self._file, self._place.offset, self._place.offset + self._left)
-            self._left = 0
+        if self._torn_bytes:
+            _erase(self._file, self._place.offset, self._place.offset + self._torn_bytes)
+            self._torn_bytes = 0
         data = segment.frame(self._place.sequence, records)
         if self._place.offset + len(data) > self._segments[-1].length:
-            self._begin(len(data), bounded=not shorter & _FREEING)
+            self._begin_segment(len(data), bounded=not removal_kinds & _FREEING_KINDS)
             data = segment.frame(self._place.sequence, records)
         failpoints.reach("log.commit.before")
-        self._left = len(data)
+        self._torn_bytes = len(data)
         _write_at(self._file, data, self._place.offset)
-        self._left = 0
-        with self._reading:
+        self._torn_bytes = 0
+        with self._segments_lock:
             self._place = SegmentPosition(self._place.offset + len(data), self._place.sequence + 1)
         self._state = state
         newest = self._segments[-1]
-        newest.last = max(newest.last, most)
-        if shorter:
-            self._retire(shorter)
-        if 2 * self._place.offset > newest.length and self._ready is None and self._ahead is None:
+        newest.last = max(newest.last, last_index)
+        if removal_kinds:
+            self._remove_old_segments(removal_kinds)
+        if 2 * self._place.offset > newest.length and self._next_segment is None and self._ahead is None:
             ahead = threading.Thread(target=self._fill_ahead, name="raftcluster-log-ahead", daemon=True)
             try:
                 ahead.start()
@@ -270,7 +270,7 @@ class LogStore:
             else:
                 self._ahead = ahead
 
-    def _begin(self, needed: int, *, bounded: bool) -> None:
+    def _begin_segment(self, needed: int, *, bounded: bool) -> None:
         """Begin a new segment with space for `needed` bytes.
 
         With `bounded`, this raises `StorageFull` if the log would then exceed `most_bytes`.
@@ -279,14 +279,17 @@ class LogStore:
             self._ahead.join()
             self._ahead = None
         data = segment.frame(self._place.sequence, [self._state.start()])
-        new = self._ready
-        self._ready = None
-        length = max(new.length if new else self._following(time.monotonic() - self._begun), needed + len(data))
+        new = self._next_segment
+        self._next_segment = None
+        length = max(
+            new.length if new else self._next_segment_length(time.monotonic() - self._segment_begun_at),
+            needed + len(data),
+        )
         if bounded and sum(each.length for each in self._segments) + length > self._most_bytes:
-            self._ready = new
+            self._next_segment = new
             raise disk.full(self._path, f"the log has {self._most_bytes} bytes")
         if new is None or new.length < length:
-            self._fill(length)
+            self._create_next_segment(length)
         path = self._path / f"{self._place.sequence:016x}{SUFFIX}"
         file = self._open(self._path / NEXT)
         try:
@@ -301,12 +304,12 @@ class LogStore:
         if self._file >= 0:
             os.close(self._file)
         self._file = file
-        with self._reading:
+        with self._segments_lock:
             self._segments = [*self._segments, _Segment(path, self._place.sequence, length)]
             self._place = SegmentPosition(len(data), self._place.sequence + 1)
-        self._begun = time.monotonic()
+        self._segment_begun_at = time.monotonic()
 
-    def _following(self, full_after: float) -> int:
+    def _next_segment_length(self, full_after: float) -> int:
         """Return the length of the next segment, given the seconds in which the last one was filled.
 
         A busy log gets long segments. So does one that is kept for an absent member, or it would have hundreds.
@@ -318,18 +321,18 @@ class LogStore:
             return min(2 * length, limits.SEGMENT_BYTES)
         return max(length // 2, limits.FIRST_SEGMENT_BYTES)
 
-    def _retire(self, shorter: set[str]) -> None:
+    def _remove_old_segments(self, removal_kinds: set[str]) -> None:
         """Remove the oldest segments whose entries have all been removed.
 
         That need not be durable, because a segment that is there again after a crash does no harm.
         """
-        if "reset" in shorter:
+        if "reset" in removal_kinds:
             failpoints.reach("log.reset")
             for each in self._segments[:-1]:
                 each.last = 0
-        if "cut" in shorter:
+        if "cut" in removal_kinds:
             failpoints.reach("log.cut")
-        with self._reading:
+        with self._segments_lock:
             while len(self._segments) > 1 and (self._segments[0].last < self._state.first or not self._state.last):
                 try:
                     self._segments[0].path.unlink(missing_ok=True)
@@ -342,12 +345,12 @@ class LogStore:
         """Prepare the next segment, on a thread of its own. An error here is reported when the segment is needed."""
         try:
             if disk.has_space(self._path):
-                half = time.monotonic() - self._begun
-                self._ready = self._fill(self._following(2 * half))
+                half_full_after = time.monotonic() - self._segment_begun_at
+                self._next_segment = self._create_next_segment(self._next_segment_length(2 * half_full_after))
         except (OSError, StorageFull) as error:
             logger.info("the next segment of the log is not prepared: %s", error)
 
-    def _fill(self, length: int) -> _Segment:
+    def _create_next_segment(self, length: int) -> _Segment:
         """Create the durable file `NEXT`, filled with zeros.
 
         Each piece is synced by itself, because a frame would have to wait behind one sync of the whole file.
@@ -367,7 +370,7 @@ class LogStore:
             os.close(file)
         return _Segment(path, 0, length)
 
-    def _become(self, health: Health, refused: RaftclusterError | None) -> None:
+    def _set_health(self, health: Health, refused: RaftclusterError | None) -> None:
         if self.health != health:
             with self._changed:
                 self.health = health
@@ -377,7 +380,7 @@ class LogStore:
 
     # --- opening and reading
 
-    def _opened(self) -> LogImage:
+    def _recover(self) -> LogImage:
         """Read all segments, remove a torn frame, and write the last complete frame again.
 
         It is written again because, after a failed fsync, data that a restarted process reads may be in the page cache
@@ -385,22 +388,22 @@ class LogStore:
         """
         (self._path / NEXT).unlink(missing_ok=True)
         replay = Replay()
-        found = sorted(each for each in self._path.iterdir() if each.suffix == SUFFIX)  # `glob` would hide errors.
-        if not found:
-            self._begin(0, bounded=True)
+        paths = sorted(each for each in self._path.iterdir() if each.suffix == SUFFIX)  # `glob` would hide errors.
+        if not paths:
+            self._begin_segment(0, bounded=True)
             return replay.image()
         data = b""
-        left = 0
+        torn_bytes = 0
         try:
-            for path in found:
-                if not _NAME.fullmatch(path.name):
+            for path in paths:
+                if not _SEGMENT_NAME.fullmatch(path.name):
                     raise Damage(f"{path.name} is no name of a segment")
                 data = read_file(path)
                 each = _Segment(path, int(path.stem, 16), len(data))
                 self._place = replay.add(data, each.number)
                 each.last = replay.last_appended
-                left = segment.torn_length(data, self._place)
-                if left and path != found[-1]:
+                torn_bytes = segment.torn_length(data, self._place)
+                if torn_bytes and path != paths[-1]:
                     raise Damage(f"frame {self._place.sequence} fails its checksum, and others follow")
                 self._segments.append(each)
             image = replay.image()
@@ -408,8 +411,8 @@ class LogStore:
             raise disk.corrupt(self._path, str(error)) from error
         self._state = replay.state
         self._file = self._open(self._segments[-1].path)
-        if left:
-            logger.info("removing an unfinished write of %d bytes from the log", left)
+        if torn_bytes:
+            logger.info("removing an unfinished write of %d bytes from the log", torn_bytes)
         _erase(self._file, self._place.offset, len(data))
         _write_at(self._file, data[replay.newest : self._place.offset], replay.newest)
         sync_directory(self._path)
@@ -421,7 +424,7 @@ class LogStore:
         place = SegmentPosition(0, 0)
         try:
             with ExitStack() as files:
-                with self._reading:
+                with self._segments_lock:
                     found = [(each.number, files.enter_context(each.path.open("rb"))) for each in self._segments]
                     end = self._place.offset
                 for number, file in found:
@@ -445,14 +448,14 @@ class LogStore:
         """Open a file for durable writes: with O_DSYNC, write and sync are one system call."""
         return os.open(path, os.O_RDWR | os.O_DSYNC | os.O_CLOEXEC)
 
-    def _release(self) -> None:
+    def _close_files(self) -> None:
         if self._ahead is not None:
             self._ahead.join()
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
 
-    def _refusal(self, error: OSError) -> RaftclusterError:
+    def _translate_error(self, error: OSError) -> RaftclusterError:
         """Translate an error of the operating system."""
         reason = error.strerror or str(error)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):

@@ -24,7 +24,7 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
     `MissingPrivilege` for a private key that stays readable for all.
     """
     changed = []
-    for path, forbidden in _rules(root, folders):
+    for path, forbidden in _forbidden_bits(root, folders):
         mode = 0
         try:
             mode = path.stat().st_mode
@@ -41,7 +41,7 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
     return changed
 
 
-def _rules(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, int]]:
+def _forbidden_bits(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, int]]:
     """Yield each path with the mode bits that it must not have. Symbolic links are left out: they may lead anywhere."""
     yield root, 0o002
     # Such a folder may have very many files. They are visited only if other users can enter it.

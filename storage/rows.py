@@ -38,28 +38,28 @@ class RunIndex:
     def __init__(self, keys: int) -> None:
         """Make an empty index, each of whose hash tables has room for at least `keys` keys."""
         self._mask = (4 << (keys // 3).bit_length()) - 1
-        self._left = 0
+        self._free_slots = 0
         self._tables: list[array[int]] = []
 
     def enter(self, keys: Iterable[bytes], ordinal: int) -> None:
         """Note that the run with this ordinal holds `keys`. Call it in the order of ordinals."""
         for hashed in map(hash, keys):
-            if not self._left:
+            if not self._free_slots:
                 self._tables = [array("I", [0]) * (self._mask + 1), *self._tables]
-                self._left = (self._mask + 1) // 4 * 3
+                self._free_slots = (self._mask + 1) // 4 * 3
             slots = self._tables[0]
-            at = self._place(slots, hashed)
-            self._left -= not slots[at]
+            at = self._find_slot(slots, hashed)
+            self._free_slots -= not slots[at]
             slots[at] = (hashed >> 40 & 0xFFFFFF) << 8 | ordinal
 
     def newest(self, key: bytes) -> int:
         """Return the ordinal of the newest run that may have `key`, or 0 if no run has it."""
         for slots in self._tables:
-            if ordinal := slots[self._place(slots, hash(key))] & 0xFF:
+            if ordinal := slots[self._find_slot(slots, hash(key))] & 0xFF:
                 return ordinal
         return 0
 
-    def _place(self, slots: array[int], hashed: int) -> int:
+    def _find_slot(self, slots: array[int], hashed: int) -> int:
         """Return the slot of the key with this hash, or the free slot that it would get."""
         at = hashed & self._mask
         mark = hashed >> 40 & 0xFFFFFF

@@ -49,10 +49,10 @@ MARK: Final = 0xFF
 _HEAD: Final = Struct(">BIIQ")
 _INDEX: Final = itemgetter(1)
 """Returns the index of an entry."""
-_CHECK: Final = Struct(">I")
+_HEAD_CHECKSUM: Final = Struct(">I")
 _SEQUENCE: Final = slice(9, 17)
-HEAD_BYTES: Final = _HEAD.size + _CHECK.size
-_RECORDS: Final[dict[str, tuple[tuple[type, ...], ...]]] = {
+HEAD_BYTES: Final = _HEAD.size + _HEAD_CHECKSUM.size
+_RECORD_TYPES: Final[dict[str, tuple[tuple[type, ...], ...]]] = {
     "append": ((bytes, int, int),),
     "truncate": ((int,),),
     "cut": ((int,),),
@@ -61,7 +61,7 @@ _RECORDS: Final[dict[str, tuple[tuple[type, ...], ...]]] = {
     "commit": ((int,),),
 }
 """Maps each kind of record to the combinations of types that its values may have."""
-_STARTS: Final = ((int, int, int, str, int), (int, int, int, type(None), int))
+_START_TYPES: Final = ((int, int, int, str, int), (int, int, int, type(None), int))
 START: Final = "segment"
 SHORTER: Final = ("truncate", "cut", "reset")
 """Records of these kinds remove entries."""
@@ -82,7 +82,7 @@ def frame(sequence: int, records: Sequence[Record | list[Any]]) -> bytes:
     """Encode a frame."""
     payload = codec.pack(records)
     head = _HEAD.pack(MARK, len(payload), crc32(payload), sequence)
-    return b"".join((head, _CHECK.pack(crc32(head)), payload, bytes((MARK,))))
+    return b"".join((head, _HEAD_CHECKSUM.pack(crc32(head)), payload, bytes((MARK,))))
 
 
 def frames(data: bytes, sequence: int) -> Iterator[tuple[SegmentPosition, list[Any]]]:
@@ -92,7 +92,7 @@ def frames(data: bytes, sequence: int) -> Iterator[tuple[SegmentPosition, list[A
     """
     position = SegmentPosition(0, sequence)
     while (payload := _payload(data, position)) is not None:
-        position = SegmentPosition(_end(position, len(payload)), position.sequence + 1)
+        position = SegmentPosition(_frame_end(position, len(payload)), position.sequence + 1)
         try:
             records = codec.unpack(payload, limit_bytes=len(payload))
         except FrameError as error:
@@ -112,18 +112,18 @@ def torn_length(data: bytes, position: SegmentPosition) -> int:
         return 0
     last = position.offset + len(rest)
     head = data[position.offset : position.offset + HEAD_BYTES]
-    whole = _is_head(head, position.sequence)
-    end = _end(position, _HEAD.unpack_from(head)[1]) if whole else max(last, _end(position, 0))
+    has_head = _is_head(head, position.sequence)
+    end = _frame_end(position, _HEAD.unpack_from(head)[1]) if has_head else max(last, _frame_end(position, 0))
     if end > len(data):
         raise Damage(f"frame {position.sequence} is longer than its file")
     boundaries = [position.offset, *range(position.offset - position.offset % SECTOR + SECTOR, end, SECTOR), end]
     written = [(start, any(data[start:stop])) for start, stop in pairwise(boundaries)]
-    if data[end - 1] and all(there for _, there in written):
+    if data[end - 1] and all(has_data for _, has_data in written):
         raise Damage(f"frame {position.sequence} fails its checksum")
-    behind = position.offset + HEAD_BYTES
-    if not whole and last > behind and all(there for start, there in written if start < behind):
+    head_end = position.offset + HEAD_BYTES
+    if not has_head and last > head_end and all(has_data for start, has_data in written if start < head_end):
         raise Damage(f"frame {position.sequence} fails its checksum in its head")
-    if last > end or (not whole and _has_later_frames(data, position, last)):
+    if last > end or (not has_head and _has_later_frames(data, position, last)):
         raise Damage(f"frame {position.sequence} fails its checksum, and others follow")
     return end - position.offset
 
@@ -148,7 +148,7 @@ def _has_later_frames(data: bytes, position: SegmentPosition, last: int) -> bool
 def _end_of_frames(data: bytes, position: SegmentPosition) -> int:
     """Return the end of the complete frames that begin at `position`."""
     while (payload := _payload(data, position)) is not None:
-        position = SegmentPosition(_end(position, len(payload)), position.sequence + 1)
+        position = SegmentPosition(_frame_end(position, len(payload)), position.sequence + 1)
     return position.offset
 
 
@@ -158,18 +158,18 @@ def _payload(data: bytes, position: SegmentPosition) -> bytes | None:
     if not _is_head(head, position.sequence):
         return None
     _, length, checksum, _ = _HEAD.unpack_from(head)
-    end = _end(position, length)
+    end = _frame_end(position, length)
     payload = data[position.offset + HEAD_BYTES : end - 1]
     return payload if data[end - 1 : end] == bytes((MARK,)) and crc32(payload) == checksum else None
 
 
-def _end(position: SegmentPosition, length: int) -> int:
+def _frame_end(position: SegmentPosition, length: int) -> int:
     """Return the end of a frame with a payload of this length."""
     return position.offset + HEAD_BYTES + length + 1
 
 
 def _is_head(head: bytes, sequence: int) -> bool:
-    is_intact = head[_HEAD.size :] == _CHECK.pack(crc32(head[: _HEAD.size]))
+    is_intact = head[_HEAD.size :] == _HEAD_CHECKSUM.pack(crc32(head[: _HEAD.size]))
     return is_intact and head[0] == MARK and int.from_bytes(head[_SEQUENCE]) == sequence
 
 
@@ -195,7 +195,7 @@ class LogState:
     def apply(self, record: Sequence[Any]) -> None:
         """Apply a record. Raises `Damage` for an invalid record, or an entry that does not follow the last one."""
         kind, *values = record or (None,)
-        if type(kind) is not str or tuple(map(type, values)) not in _RECORDS.get(kind, ()):
+        if type(kind) is not str or tuple(map(type, values)) not in _RECORD_TYPES.get(kind, ()):
             raise Damage(f"a record of an unknown kind: {kind!r}")
         if kind == "append":
             index = values[1]
@@ -226,7 +226,7 @@ class Replay:
         """The offset of the last frame in the last segment."""
         self.last_appended = 0
         """The greatest index of an entry that was appended in the last segment."""
-        self._next = 0
+        self._next_sequence = 0
         """The sequence number that the next frame should have."""
         self._entries: list[Entry] = []
         """The entries that have been read. If a segment is missing, these are only the entries after it."""
@@ -249,17 +249,17 @@ class Replay:
             if end.offset:
                 self._apply(records)
             else:
-                self._begin(records, follows=number == self._next)
+                self._apply_first_frame(records, follows=number == self._next_sequence)
             self.newest = end.offset
             end = position
         if not end.offset:
             raise Damage(f"frame {number}, a segment's first, fails its checksum")
-        self._next = end.sequence
+        self._next_sequence = end.sequence
         return end
 
-    def _begin(self, records: list[Any], *, follows: bool) -> None:
+    def _apply_first_frame(self, records: list[Any], *, follows: bool) -> None:
         """Check and apply a segment's first frame. `follows` says whether the previous segment is present."""
-        if len(records) != 1 or records[0][:1] != [START] or tuple(map(type, records[0][1:])) not in _STARTS:
+        if len(records) != 1 or records[0][:1] != [START] or tuple(map(type, records[0][1:])) not in _START_TYPES:
             raise Damage("a segment does not begin with the log's state")
         state = LogState(*records[0][1:])
         if not follows:

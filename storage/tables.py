@@ -140,7 +140,7 @@ class _View:
 
         Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
         """
-        self.reached = _reached(transaction, handles[CHECKPOINT])
+        self.reached = _read_reached(transaction, handles[CHECKPOINT])
         """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
 
     def abort(self) -> None:
@@ -194,7 +194,7 @@ class _View:
 
     def estimate_bytes(self, table: str) -> int:
         """Return about how many bytes the table takes in a snapshot. A row that is also in a run counts twice."""
-        sample = _take(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
+        sample = _take_rows(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
         if not sample:
             return 0
         stats = [self.transaction.stat(each) for each in [self.handles[table], *self._runs_of(table)]]
@@ -204,7 +204,7 @@ class _View:
         return min(page_bytes, rows * size_of(sample) // len(sample) + rows * ROW_WIRE_BYTES)
 
 
-def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:
+def _take_rows(rows: Iterator[Row], most_bytes: int) -> list[Row]:
     """Return the next `rows`, up to the one with which they reach `most_bytes`."""
     taken: list[Row] = []
     size = 0
@@ -216,7 +216,7 @@ def _take(rows: Iterator[Row], most_bytes: int) -> list[Row]:
     return taken
 
 
-def _reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
+def _read_reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
     """Return the log index and the anchor from the database `checkpoint`, or None if no unit was written yet."""
     index = transaction.get(INDEX, None, meta)
     anchor = transaction.get(ANCHOR, None, meta)
@@ -230,7 +230,7 @@ def _database(env: Environment, name: str, handles: Handles, transaction: Transa
     return handles[name]
 
 
-def _fill(env: Environment, chunks: Iterator[Chunk]) -> Handles:
+def _write_chunks(env: Environment, chunks: Iterator[Chunk]) -> Handles:
     """Write `chunks` into an empty environment, a few in each transaction, and return the handles of their tables."""
     handles: Handles = {}
     for first in chunks:
@@ -258,36 +258,36 @@ class LmdbTableStore:
         self.health: Health = "ok"
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
         # Nothing is read ahead, because the tables may be larger than the memory.
-        self._open = partial(Environment, path, map_bytes, read_ahead=False)
-        env = self._open()
+        self._open_environment = partial(Environment, path, map_bytes, read_ahead=False)
+        env = self._open_environment()
         remove_drafts(path)
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
         self._closed = False
         self._replaced: list[Environment] = []
         """Snapshots have replaced these environments, which are still open."""
-        self._swept = False
+        self._has_swept = False
         """This is True if a slice has been swept since the last `renew`."""
-        self._guard = threading.Lock()
+        self._snapshot_lock = threading.Lock()
         """This lock is held while a snapshot is read, so that its environment is not closed meanwhile."""
         self._publishing = threading.Lock()
         """The checkpoint thread holds this lock from the start of a transaction until it has replaced `_state`."""
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
-        self._log = log
-        # Only the checkpoint thread changes the following attributes, down to `_behind`.
+        self._count_log_frames = log
+        # Only the checkpoint thread changes the following attributes, down to `_keys_to_sweep`.
         self._bounds = bounds
         self._builders: dict[str, FilterBuilder] = {}
         """These fill the filters that are not complete yet, by table."""
         self._unfiltered_keys: Counter[str] = Counter()
         """Bursts have changed this many keys of each table while it had no filter."""
-        self._last_burst = 0.0
+        self._last_burst_at = 0.0
         """The time of the last burst, by the monotonic clock."""
-        self._behind: float = 0
+        self._keys_to_sweep: float = 0
         """This many keys must still be swept to keep pace with the units."""
         try:
             env.database(CHECKPOINT)
-            self._state = self._load(env)
-            self._view = self._begin()
+            self._state = self._load_state(env)
+            self._view = self._begin_view()
         except BaseException:
             env.close()
             raise
@@ -362,17 +362,17 @@ class LmdbTableStore:
     def refresh(self) -> None:
         self._view.abort()
         # While a snapshot is being read, the next call tries again.
-        if self._replaced and self._guard.acquire(blocking=False):
+        if self._replaced and self._snapshot_lock.acquire(blocking=False):
             try:
                 self._close_replaced()
             finally:
-                self._guard.release()
-        self._view = self._begin()
+                self._snapshot_lock.release()
+        self._view = self._begin_view()
 
     def renew(self) -> None:
-        if self._swept:
-            self._swept = False
-            view = self._begin()
+        if self._has_swept:
+            self._has_swept = False
+            view = self._begin_view()
             if view.reached == self._view.reached:  # Otherwise a `refresh` is about to come.
                 view, self._view = self._view, view
             view.abort()
@@ -397,7 +397,7 @@ class LmdbTableStore:
             self._closing.set()
             self._queue.put(None)
             self._writer.join()
-            with self._guard:
+            with self._snapshot_lock:
                 self._closed = True
                 self._view.abort()
                 self._close_replaced()
@@ -406,9 +406,9 @@ class LmdbTableStore:
     # --- snapshots, any thread
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
-        with self._guard:
+        with self._snapshot_lock:
             self._check_open(self._env)
-            view = self._begin()
+            view = self._begin_view()
             if view.reached is None:
                 view.abort()
                 return None
@@ -416,9 +416,9 @@ class LmdbTableStore:
         return Snapshot(*view.reached, counts, self._chunks(view, chunk_bytes))
 
     def estimate_snapshot_bytes(self) -> int:
-        with self._guard:
+        with self._snapshot_lock:
             self._check_open(self._env)
-            view = self._begin()
+            view = self._begin_view()
             try:
                 return sum(map(view.estimate_bytes, view.tables()))
             except LmdbError as error:
@@ -429,7 +429,7 @@ class LmdbTableStore:
     def _chunks(self, view: _View, chunk_bytes: int) -> Generator[Chunk, None, None]:
         try:
             for table in view.tables():
-                with self._guard:
+                with self._snapshot_lock:
                     self._check_open(view.env)
                     rows = view.rows(table)
                 while chunk := self._chunk(view, rows, chunk_bytes):
@@ -440,9 +440,9 @@ class LmdbTableStore:
             view.abort()
 
     def _chunk(self, view: _View, rows: Iterator[Row], chunk_bytes: int) -> list[Row]:
-        with self._guard:
+        with self._snapshot_lock:
             self._check_open(view.env)
-            return _take(rows, chunk_bytes)
+            return _take_rows(rows, chunk_bytes)
 
     def _check_open(self, env: Environment) -> None:
         if self._closed:
@@ -455,28 +455,30 @@ class LmdbTableStore:
     def _run(self) -> None:
         slice_keys = self._bounds.slice_keys
         try:
-            while (job := self._next()) is not None:
+            while (job := self._next_job()) is not None:
                 if not (self._checkpoint(*job) if len(job) == 2 else self._install(*job)):
                     return
-                while self._behind > 0 and (self._queue.empty() or self._behind > SWEEP_DEBT * slice_keys):
+                while self._keys_to_sweep > 0 and (
+                    self._queue.empty() or self._keys_to_sweep > SWEEP_DEBT * slice_keys
+                ):
                     moved = self._sweep(slice_keys, only_due=True)
-                    self._behind = self._behind - moved if moved else 0
+                    self._keys_to_sweep = self._keys_to_sweep - moved if moved else 0
             until = time.monotonic() + CLOSE_SECONDS
             while time.monotonic() < until and self._sweep(slice_keys, only_due=False):
                 pass
         except RaftclusterError as error:
-            self._become("failed", str(error))
+            self._set_health("failed", str(error))
         except Exception as error:
             logger.exception("the checkpoint thread stopped")
-            self._become("failed", f"the checkpoint thread stopped: {error!r}")
+            self._set_health("failed", f"the checkpoint thread stopped: {error!r}")
 
-    def _next(self) -> _Job | None:
+    def _next_job(self) -> _Job | None:
         """Wait for the next job. When no burst has come for a while, sweep the runs slowly until there are none."""
         while self._state.generations:
             try:
                 return self._queue.get(timeout=REST_SECONDS)
             except Empty:
-                if time.monotonic() - self._last_burst > QUIET_SECONDS:
+                if time.monotonic() - self._last_burst_at > QUIET_SECONDS:
                     self._sweep(self._bounds.slice_keys // REST_SHARE, only_due=False, drain=True)
         return self._queue.get()
 
@@ -490,11 +492,11 @@ class LmdbTableStore:
             try:
                 written = self._write(unit)
             except StorageFull as error:
-                self._become("full", str(error))
+                self._set_health("full", str(error))
                 if self._closing.wait(RETRY_SECONDS):
                     return False
             else:
-                self._become("ok", "")
+                self._set_health("ok", "")
                 done(written)
                 return True
 
@@ -508,7 +510,7 @@ class LmdbTableStore:
             bursts = 0
             unit_keys = sum(map(len, unit.changes.values()))
             with self._env.write() as transaction:
-                before = _reached(transaction, self._meta)
+                before = _read_reached(transaction, self._meta)
                 if before is not None and unit.index <= before[0]:
                     return False
 
@@ -548,9 +550,9 @@ class LmdbTableStore:
                 failpoints.reach("tables.commit.before")
             failpoints.reach("tables.commit.after")
             self._state = _State(self._env, handles, generations, row, filters)
-        self._behind += due
+        self._keys_to_sweep += due
         if bursts:
-            self._last_burst = time.monotonic()
+            self._last_burst_at = time.monotonic()
         return True
 
     def _build_filter(
@@ -589,9 +591,9 @@ class LmdbTableStore:
                 state = self._state
                 row = state.row
                 with self._env.write() as transaction:
-                    left, moved = runs.sweep(transaction, state.handles, table, oldest, keys, drain=drain)
-                    generations[table] = (*([left] if left else []), *newer)
-                    if left is None:
+                    remaining, moved = runs.sweep(transaction, state.handles, table, oldest, keys, drain=drain)
+                    generations[table] = (*([remaining] if remaining else []), *newer)
+                    if remaining is None:
                         for run in oldest.runs:
                             transaction.drop(state.handles[run], delete=False)
                         if not newer:
@@ -600,7 +602,7 @@ class LmdbTableStore:
                 self._state = state._replace(generations=generations, row=row)
         except StorageFull:
             return 0
-        self._swept = True
+        self._has_swept = True
         return max(1, moved)
 
     def _install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> bool:
@@ -613,16 +615,16 @@ class LmdbTableStore:
         try:
             installed = self._replace(index, anchor, chunks)
         except StorageFull as error:
-            self._become("full", str(error))
+            self._set_health("full", str(error))
         except StorageRefusal as error:
-            self._become("failed", str(error))
+            self._set_health("failed", str(error))
             return False
         except (InvalidSnapshot, Rejected) as error:
             logger.warning("a snapshot of index %d was not installed: %s", index, error)
         done(installed)
         while self.health == "full":
             if disk.has_space(self._env.path):
-                self._become("ok", "")
+                self._set_health("ok", "")
             elif self._closing.wait(RETRY_SECONDS):
                 return False
         return True
@@ -631,14 +633,14 @@ class LmdbTableStore:
         """Put a file with these rows in the place of the tables. Returns False if that would turn the index back."""
         old = self._env
         with old.reading() as transaction:
-            before = _reached(transaction, self._meta)
+            before = _read_reached(transaction, self._meta)
             log_frames = transaction.get(LOG, None, self._meta)
         if before is not None and index < before[0]:
             return False
         with ExitStack() as undo:
             undo.callback(remove_drafts, old.path)
-            draft = undo.enter_context(closing(self._open(is_draft=True)))
-            handles = _fill(draft, validated(chunks))
+            draft = undo.enter_context(closing(self._open_environment(is_draft=True)))
+            handles = _write_chunks(draft, validated(chunks))
             with draft.write() as transaction:
                 meta = _database(draft, CHECKPOINT, handles, transaction)
                 if log_frames is not None:
@@ -656,8 +658,8 @@ class LmdbTableStore:
     def _set_reached(self, transaction: Transaction, meta: Database, index: int, anchor: bytes) -> None:
         transaction.put(INDEX, index.to_bytes(8), db=meta)
         transaction.put(ANCHOR, anchor, db=meta)
-        if self._log is not None:
-            transaction.put(LOG, self._log().to_bytes(8), db=meta)
+        if self._count_log_frames is not None:
+            transaction.put(LOG, self._count_log_frames().to_bytes(8), db=meta)
 
     def _set_runs(self, transaction: Transaction, generations: Generations) -> bytes | None:
         if not generations:
@@ -667,14 +669,14 @@ class LmdbTableStore:
         transaction.put(RUNS, row, db=self._meta)
         return row
 
-    def _become(self, health: Health, reason: str) -> None:
+    def _set_health(self, health: Health, reason: str) -> None:
         if self.health != health:
             self.health = health
             self.on_health(health, reason)
 
     # --- handles and views
 
-    def _load(self, env: Environment) -> _State:
+    def _load_state(self, env: Environment) -> _State:
         """Return the state that the last process has left. This reads the keys of all runs, to fill their indexes."""
         handles = {name: env.database(name) for name in env.names()}
         with env.reading() as transaction:
@@ -701,7 +703,7 @@ class LmdbTableStore:
                 generation.index.enter(runs.keys_of(transaction, handles[run]), ordinal)
         return loaded
 
-    def _begin(self) -> _View:
+    def _begin_view(self) -> _View:
         """Begin a read transaction, with the handles and runs of exactly what it sees."""
         try:
             while True:

@@ -54,7 +54,7 @@ class Acceptor:
         self._trust = trust
         self._log = log
         self._on_link = on_link
-        self._slots = {
+        self._free_slots = {
             SNAPSHOT: limits.STREAMS,
             VERIFY: limits.VERIFY_STREAMS,
             STATUS: limits.OVERVIEW_STREAMS,
@@ -70,7 +70,7 @@ class Acceptor:
 
     def add_slots(self, slots: Mapping[str, int]) -> None:
         """Say how many connections of further kinds are served at once. Call this before the first connection."""
-        self._slots |= slots
+        self._free_slots |= slots
 
     def serve(self, sock: Socket, host: str, on_authenticated: Callable[[], None]) -> None:
         """Serve a new connection from `host` until it ends.
@@ -89,7 +89,7 @@ class Acceptor:
             else:
                 kind = self._greet_member(stream, credentials, certificate, deadline)
             if kind != RAFT:
-                with self._slot(stream, kind if stream.peer else _UNAUTHENTICATED):
+                with self._hold_slot(stream, kind if stream.peer else _UNAUTHENTICATED):
                     stream.send(self._trust.hello(kind), deadline - time.monotonic())
                     on_authenticated()
                     self.handlers[kind](stream)
@@ -100,7 +100,7 @@ class Acceptor:
             self._refuse(stream, Refused("frame", error.message))
         except (OSError, Unavailable) as error:
             if isinstance(error, TimeoutError) or isinstance(error.__cause__, TimeoutError):
-                self._note(stream, Refused("timeout", str(error)))
+                self._log_refusal(stream, Refused("timeout", str(error)))
             else:  # Port scans, health checks and peers that close early are not worth a warning.
                 LOGGER.debug("connection from %s ended: %s", stream.address, error)
             stream.close()
@@ -168,12 +168,12 @@ class Acceptor:
         return JOIN
 
     @contextmanager
-    def _slot(self, stream: Stream, kind: str) -> Iterator[None]:
+    def _hold_slot(self, stream: Stream, kind: str) -> Iterator[None]:
         """Hold one of the slots of `kind` during the block. Raises `Refused` if none is free."""
         with self._lock:
-            if self._slots[kind] == 0:
+            if self._free_slots[kind] == 0:
                 raise Refused("busy", f"too many {kind} connections at once", remedy="try again later")
-            self._slots[kind] -= 1
+            self._free_slots[kind] -= 1
             self._streams.add(stream)
             older = self._snapshots.get(stream.peer) if kind == SNAPSHOT else None
             if kind == SNAPSHOT:
@@ -185,16 +185,16 @@ class Acceptor:
             yield
         finally:
             with self._lock:
-                self._slots[kind] += 1
+                self._free_slots[kind] += 1
                 self._streams.discard(stream)
                 if self._snapshots.get(stream.peer) is stream:
                     del self._snapshots[stream.peer]
 
     def _refuse(self, stream: Stream, refused: Refused) -> None:
-        self._note(stream, refused)
+        self._log_refusal(stream, refused)
         stream.close_with(None if refused.by_peer else refused.frame())
 
-    def _note(self, stream: Stream, refused: Refused) -> None:
+    def _log_refusal(self, stream: Stream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
         host = stream.address.rpartition(":")[0] or "?"  # The port is left out, because it differs for each connection.
         self._log.note(f"{name} from {host}" if name else host, refused)

@@ -88,17 +88,17 @@ def sign(key_pem: bytes, message: bytes) -> bytes:
 
     Begin each kind of message with a prefix of its own.
     """
-    return _key(key_pem).sign(message, ec.ECDSA(hashes.SHA256()))
+    return _parse_key(key_pem).sign(message, ec.ECDSA(hashes.SHA256()))
 
 
 def verify(certificate_pem: bytes, message: bytes, signature: bytes) -> None:
     """Verify a signature by the key of a certificate. Raises `Rejected`."""
-    _verify(_p256(_certificate(certificate_pem).public_key()), message, signature)
+    _verify(_require_p256(_parse_certificate(certificate_pem).public_key()), message, signature)
 
 
 def public_key(key_pem: bytes) -> bytes:
     """Return the public key (SubjectPublicKeyInfo, DER) of a node's private key."""
-    return _spki(_key(key_pem).public_key())
+    return _public_der(_parse_key(key_pem).public_key())
 
 
 def key_fingerprint(public: bytes) -> bytes:
@@ -112,12 +112,14 @@ def verify_key(public: bytes, message: bytes, signature: bytes) -> None:
         key = serialization.load_der_public_key(public)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise Rejected("not a public key", subject="key") from error
-    _verify(_p256(key), message, signature)
+    _verify(_require_p256(key), message, signature)
 
 
 def key_matches(key_pem: bytes, certificate_pem: bytes) -> bool:
     """Return True if the certificate was issued for this private key."""
-    return _spki(_key(key_pem).public_key()) == _spki(_p256(_certificate(certificate_pem).public_key()))
+    return _public_der(_parse_key(key_pem).public_key()) == _public_der(
+        _require_p256(_parse_certificate(certificate_pem).public_key())
+    )
 
 
 # --- requests
@@ -126,18 +128,18 @@ def key_matches(key_pem: bytes, certificate_pem: bytes) -> bool:
 def make_request(key_pem: bytes, node_id: str) -> bytes:
     """Create a certificate request (PEM) for the key. `node_id` is informative: `issue` ignores it."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id)])
-    request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(_key(key_pem), hashes.SHA256())
+    request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(_parse_key(key_pem), hashes.SHA256())
     return request.public_bytes(_PEM)
 
 
 def request_hash(request_pem: bytes) -> bytes:
     """Return the SHA-256 of the request's DER form. Raises `Rejected` when its signature is invalid."""
-    return hashlib.sha256(_request(request_pem).public_bytes(_DER)).digest()
+    return hashlib.sha256(_parse_request(request_pem).public_bytes(_DER)).digest()
 
 
 def request_fingerprint(request_pem: bytes) -> bytes:
     """Return the pin of the certificate that will be issued for this request."""
-    return key_fingerprint(_spki(_p256(_request(request_pem).public_key())))
+    return key_fingerprint(_public_der(_require_p256(_parse_request(request_pem).public_key())))
 
 
 # --- certificates
@@ -145,12 +147,12 @@ def request_fingerprint(request_pem: bytes) -> bytes:
 
 def fingerprint(certificate_pem: bytes) -> bytes:
     """Return the certificate's pin, which is the SHA-256 of its public key (SubjectPublicKeyInfo, DER)."""
-    return key_fingerprint(_spki(_p256(_certificate(certificate_pem).public_key())))
+    return key_fingerprint(_public_der(_require_p256(_parse_certificate(certificate_pem).public_key())))
 
 
 def certificate_hash(certificate_pem: bytes) -> bytes:
     """Return the SHA-256 of the whole certificate."""
-    return _certificate(certificate_pem).fingerprint(hashes.SHA256())
+    return _parse_certificate(certificate_pem).fingerprint(hashes.SHA256())
 
 
 def subject_of(certificate_pem: bytes) -> SubjectId:
@@ -158,17 +160,17 @@ def subject_of(certificate_pem: bytes) -> SubjectId:
 
     Raises `Rejected` unless the leaf's only name is a `SubjectId`.
     """
-    return _subject(_certificate(certificate_pem))
+    return _subject(_parse_certificate(certificate_pem))
 
 
 def root_subject(root_pem: bytes) -> tuple[str, int]:
     """Return the cluster id and the generation that a root claims. Raises `Rejected` for any other certificate."""
-    return _root_subject(_certificate(root_pem))
+    return _root_subject(_parse_certificate(root_pem))
 
 
 def validity(certificate_pem: bytes) -> tuple[datetime.datetime, datetime.datetime]:
     """Return the first and the last moment at which the certificate is valid, in UTC."""
-    certificate = _certificate(certificate_pem)
+    certificate = _parse_certificate(certificate_pem)
     return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
 
@@ -186,7 +188,7 @@ def verify_root(root_pem: bytes, *, at: datetime.datetime | None = None, check_d
     The dates must include `at`, which is now by default. Raises `Rejected` if a check fails. Only a token or an
     endorsed manifest proves that this is the root of the intended cluster.
     """
-    root = _certificate(root_pem)
+    root = _parse_certificate(root_pem)
     subject = _root_subject(root)
     if check_dates:
         _check_dates(root, f"root of generation {subject[1]}", at)
@@ -203,8 +205,8 @@ def verify_leaf(
     turn `check_dates` off; `tls` says why.
     """
     cluster_id, generation = verify_root(root_pem, at=at, check_dates=check_dates)
-    leaf = _certificate(certificate_pem)
-    root = _certificate(root_pem)
+    leaf = _parse_certificate(certificate_pem)
+    root = _parse_certificate(root_pem)
     _check_issued(leaf, root)
     subject = _subject(leaf)
     if (subject.cluster_id, subject.generation) != (cluster_id, generation):
@@ -217,7 +219,7 @@ def verify_leaf(
 
 def verify_manifest(root_pem: bytes, manifest: bytes, signature: bytes) -> None:
     """Verify the root's signature of a manifest. Raises `Rejected`."""
-    _verify(_p256(_certificate(root_pem).public_key()), MANIFEST_CONTEXT + manifest, signature)
+    _verify(_require_p256(_parse_certificate(root_pem).public_key()), MANIFEST_CONTEXT + manifest, signature)
 
 
 def issue(
@@ -236,8 +238,8 @@ def issue(
     invalid id or request.
     """
     subjects = {node_id: SubjectId(cluster_id, generation, node_id) for node_id in requests}
-    keys = {node_id: _p256(_request(pem).public_key()) for node_id, pem in requests.items()}
-    if len({_spki(key) for key in keys.values()}) != len(keys):
+    keys = {node_id: _require_p256(_parse_request(pem).public_key()) for node_id, pem in requests.items()}
+    if len({_public_der(key) for key in keys.values()}) != len(keys):
         raise Rejected("two nodes have the same key", subject=cluster_id, remedy="make one key per node")
     now = (at or datetime.datetime.now(datetime.UTC)).replace(microsecond=0)
     root_key = ec.generate_private_key(ec.SECP256R1())
@@ -262,7 +264,7 @@ def self_signed(key_pem: bytes, hosts: Sequence[str], days: int) -> bytes:
             names.append(x509.IPAddress(ipaddress.ip_address(host)))
         except ValueError:
             names.append(x509.DNSName(host.encode("idna").decode()))
-    key = _key(key_pem)
+    key = _parse_key(key_pem)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, hosts[0][:64])])
     return (
         _certificate_builder(subject, subject, key.public_key(), datetime.datetime.now(datetime.UTC), days)
@@ -391,7 +393,7 @@ def _decode(text: str, length: int, what: str) -> bytes:
     return raw
 
 
-def _key(pem: bytes) -> ec.EllipticCurvePrivateKey:
+def _parse_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         key = serialization.load_pem_private_key(pem, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
@@ -401,13 +403,13 @@ def _key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _p256(key: object) -> ec.EllipticCurvePublicKey:
+def _require_p256(key: object) -> ec.EllipticCurvePublicKey:
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name != "secp256r1":
         raise Rejected("not an EC P-256 public key", subject="key", remedy="only keys made by raftcluster are used")
     return key
 
 
-def _spki(key: ec.EllipticCurvePublicKey) -> bytes:
+def _public_der(key: ec.EllipticCurvePublicKey) -> bytes:
     return key.public_bytes(_DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
@@ -418,7 +420,7 @@ def _verify(key: ec.EllipticCurvePublicKey, message: bytes, signature: bytes) ->
         raise Rejected("the signature is wrong", subject="signature") from error
 
 
-def _request(pem: bytes) -> x509.CertificateSigningRequest:
+def _parse_request(pem: bytes) -> x509.CertificateSigningRequest:
     try:
         request = x509.load_pem_x509_csr(pem)
         valid = request.is_signature_valid
@@ -429,7 +431,7 @@ def _request(pem: bytes) -> x509.CertificateSigningRequest:
     return request
 
 
-def _certificate(pem: bytes) -> x509.Certificate:
+def _parse_certificate(pem: bytes) -> x509.Certificate:
     """Parse a certificate completely: `cryptography` parses most fields on first access."""
     try:
         certificate = x509.load_pem_x509_certificate(pem)

@@ -18,10 +18,10 @@ from raftcluster.internal import limits
 
 HEADER_BYTES: Final = 4
 _LENGTH: Final = struct.Struct(">I")
-_ROOM: Final = 16 * limits.KIB
+_READ_ROOM_BYTES: Final = 16 * limits.KIB
 """Each read gets at least this much space, which is enough for a whole TLS record."""
-_INITIAL: Final = 2 * _ROOM
-_KEPT: Final = 256 * limits.KIB  # Larger buffers are released after use.
+_INITIAL_BUFFER_BYTES: Final = 2 * _READ_ROOM_BYTES
+_KEPT_BUFFER_BYTES: Final = 256 * limits.KIB  # Larger buffers are released after use.
 
 
 def encode(value: Value) -> bytes:
@@ -41,7 +41,7 @@ class Decoder:
     def __init__(self, limit_bytes: int = limits.HELLO_BYTES, items: int | None = limits.HELLO_ITEMS) -> None:
         self._limit = limit_bytes
         self._items = items
-        self._buffer = bytearray(_INITIAL)
+        self._buffer = bytearray(_INITIAL_BUFFER_BYTES)
         self._view = memoryview(self._buffer)
         self._start = 0
         """The first frame that is not decoded yet begins at this offset of the buffer."""
@@ -60,7 +60,7 @@ class Decoder:
 
     def room(self) -> memoryview:
         """Return the buffer for the next read. It is valid until the next call of any method."""
-        if len(self._buffer) - self._end < _ROOM:
+        if len(self._buffer) - self._end < _READ_ROOM_BYTES:
             self._make_room()
         return self._view[self._end :]
 
@@ -70,7 +70,9 @@ class Decoder:
 
     def values(self) -> Iterator[Value]:
         """Decode the complete frames. Raises `FrameError` at the first malformed one."""
-        while (length := self._pending()) is not None and (end := self._start + HEADER_BYTES + length) <= self._end:
+        while (length := self._first_frame_length()) is not None and (
+            end := self._start + HEADER_BYTES + length
+        ) <= self._end:
             body = self._view[end - length : end]
             if end == self._end:
                 self._start = 0
@@ -83,11 +85,11 @@ class Decoder:
 
     def trim(self) -> None:
         """Return to a small buffer if a large frame has enlarged it, and it is empty now."""
-        if not self.unfinished and len(self._buffer) > _KEPT:
-            self._buffer = bytearray(_INITIAL)
+        if not self.unfinished and len(self._buffer) > _KEPT_BUFFER_BYTES:
+            self._buffer = bytearray(_INITIAL_BUFFER_BYTES)
             self._view = memoryview(self._buffer)
 
-    def _pending(self) -> int | None:
+    def _first_frame_length(self) -> int | None:
         """Return the length of the first frame, or None until its header has arrived."""
         if self._end - self._start < HEADER_BYTES:
             return None
@@ -102,8 +104,8 @@ class Decoder:
         The doubling keeps the cost of copying at amortised O(1).
         """
         held = self._end - self._start
-        size = max(len(self._buffer), HEADER_BYTES + (self._pending() or 0) + _ROOM)
-        while size - held < max(_ROOM, size // 2):
+        size = max(len(self._buffer), HEADER_BYTES + (self._first_frame_length() or 0) + _READ_ROOM_BYTES)
+        while size - held < max(_READ_ROOM_BYTES, size // 2):
             size *= 2
         if size == len(self._buffer):
             self._view[:held] = self._view[self._start : self._end]

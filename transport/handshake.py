@@ -96,7 +96,7 @@ def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) 
     if differing := differing_machines(ours, theirs):
         raise Refused(
             "schema",
-            f"other tables: {_difference(differing, theirs['schema'], ours['schema'])}",
+            f"other tables: {_describe_schemas(differing, theirs['schema'], ours['schema'])}",
             remedy="run the same state machines in the same schema versions on all nodes; "
             f"a Migration changes them node by node; {NAME_THE_APP}",
         )
@@ -201,7 +201,7 @@ def _valid_products(hello: Mapping[str, Any]) -> set[str]:
     return {each for each in names if isinstance(each, str)} if isinstance(names, list) else set()
 
 
-def _difference(names: list[Any], theirs: Mapping[Any, Any], ours: Mapping[Any, Any]) -> str:
+def _describe_schemas(names: list[Any], theirs: Mapping[Any, Any], ours: Mapping[Any, Any]) -> str:
     shown = [
         f"{printable(name)} {theirs.get(name, 'absent')!r:.20} there, {ours.get(name, 'absent')!r} here"
         for name in names

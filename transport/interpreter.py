@@ -55,12 +55,12 @@ def command(program: str) -> list[str]:
     """
     prelude = f"""import sys
 if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
-    sys.path[:0] = [each for each in {_folders()!a} if each not in sys.path]
+    sys.path[:0] = [each for each in {_package_folders()!a} if each not in sys.path]
 """
     return [executable(), "-I", "-c", prelude + program]
 
 
-def _folders() -> list[str]:
+def _package_folders() -> list[str]:
     """Return the folders from which this process has imported the packages for signing.
 
     They keep the order of `sys.path`, because a later folder may have another version of an earlier one's package.

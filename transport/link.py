@@ -57,7 +57,7 @@ class Link:
         self.queued = 0
         """The number of bytes that `send` has accepted and the kernel has not taken yet."""
         self._encrypted = memoryview(b"")
-        self._pinged = 0.0
+        self._pinged_at = 0.0
         self._begun: float | None = None
         """The time at which the first part of an unfinished frame arrived, or None if there is no such frame."""
         self._round_trip: float | None = None
@@ -95,24 +95,24 @@ class Link:
             self._handle(self._unread.popleft(), events)
         channel = self._channel
         decoder = self._decoder
-        budget = limits.LINK_BURST_BYTES
-        left = limits.LINK_BURST_MESSAGES
-        more = True
+        bytes_left = limits.LINK_BURST_BYTES
+        messages_left = limits.LINK_BURST_MESSAGES
+        may_have_more = True
         self.pending = False
         while True:
             if decoder.unfinished:
                 for value in decoder.values():
                     self._handle(value, events)
                     self._begun = None
-                    left -= 1
-                    if left <= 0:
+                    messages_left -= 1
+                    if messages_left <= 0:
                         self.heard = now
                         self.pending = True
                         return
             if not channel.is_drained and (count := channel.read_into(decoder.room())):
                 decoder.advance(count)
                 continue
-            if not more or budget <= 0:
+            if not may_have_more or bytes_left <= 0:
                 break
             try:
                 count = self._socket.recv_into(scratch)
@@ -122,8 +122,8 @@ class Link:
                 raise ConnectionResetError("the connection has ended")
             self.heard = now
             channel.feed(scratch[:count])
-            budget -= count
-            more = count == len(scratch)
+            bytes_left -= count
+            may_have_more = count == len(scratch)
         self._begun = (self._begun or now) if decoder.unfinished else None
 
     def is_receiving(self, now: float) -> bool:
@@ -137,8 +137,8 @@ class Link:
         if self._begun is not None and now - self._begun > limits.FRAME_SECONDS:
             raise TimeoutError(f"a frame was not complete within {limits.FRAME_SECONDS} s")
         self._decoder.trim()
-        if now - self._pinged >= limits.PING_SECONDS:
-            self._pinged = now
+        if now - self._pinged_at >= limits.PING_SECONDS:
+            self._pinged_at = now
             self._distance = sockets.least_round_trip(self._socket)
             self.send(frames.encode([PING, time.monotonic()]))
 

@@ -16,7 +16,7 @@ from raftcluster.transport.sockets import Socket
 
 _SLICE_SECONDS: Final = 0.5
 """While the server reads nothing, `send` calls `waits` at this interval."""
-_READS: Final = 16
+_MOST_READS: Final = 16
 """One call of `ended` reads at most this often, because a server may send without end."""
 
 
@@ -56,7 +56,7 @@ class Outbound:
         """Return the reason why the connection has ended, or None while it is open. This never blocks."""
         self._socket.settimeout(0.0)
         try:
-            for _ in range(_READS):
+            for _ in range(_MOST_READS):
                 if not self._socket.recv(4_096):
                     return "the receiver has closed the connection"
         except tls.WOULD_BLOCK:

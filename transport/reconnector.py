@@ -54,7 +54,7 @@ class Reconnector(Background):
         super().__init__(f"dial-{node_id}")
         self._turns = turns or DialTurns()
         self._delay = delay
-        self._peers_lead_until = time.monotonic() + delay
+        self._peer_dials_first_until = time.monotonic() + delay
         """Until this time this node does not dial, so that the peer can do so first."""
         self._accepted: PeerConnection | None = None
         """The link, if the peer has opened it."""
@@ -68,7 +68,7 @@ class Reconnector(Background):
         self._wanted = True
         self._dialling = False
         self._newest: PeerConnection | None = None
-        self._relink: PeerConnection | None = None
+        self._relink_asked_on: PeerConnection | None = None
         """The link over which the peer has asked for a new one while a dial was under way."""
         self._failures = 0
         self._not_before = 0.0
@@ -114,7 +114,7 @@ class Reconnector(Background):
         with self._condition:
             if connection is self._accepted:
                 self._accepted = None
-                self._peers_lead_until = time.monotonic() + self._delay
+                self._peer_dials_first_until = time.monotonic() + self._delay
                 if not self._dialling:
                     self._dial_again(lived)
             elif not self._dialling and connection is self._newest:
@@ -127,7 +127,7 @@ class Reconnector(Background):
         """
         with self._condition:
             if self._dialling:
-                self._relink = connection
+                self._relink_asked_on = connection
             elif self._newest is None or not _is_newer(self._newest, connection):
                 self._dial_again(lived)
 
@@ -154,7 +154,7 @@ class Reconnector(Background):
                 self._dialling = False
                 if not self._delay:  # The peer closes its own link for this one.
                     self._accepted = None
-                if self._relink is not None and not _is_newer(connection, self._relink):
+                if self._relink_asked_on is not None and not _is_newer(connection, self._relink_asked_on):
                     self._wanted = True
             self._on_link(connection)
         return 0.0
@@ -188,7 +188,7 @@ class Reconnector(Background):
         with self._condition:
             while not self._closed.is_set():
                 now = time.monotonic()
-                pause = max(self._not_before, self._peers_lead_until) - now
+                pause = max(self._not_before, self._peer_dials_first_until) - now
                 is_wanted = self._wanted and self._accepted is None
                 if not is_wanted:
                     turn_at = None
@@ -200,7 +200,7 @@ class Reconnector(Background):
                     self._wanted = False
                     self._hurried = False
                     self._dialling = True
-                    self._relink = None
+                    self._relink_asked_on = None
                     return True
                 self._condition.wait(pause if is_wanted else None)
             return False

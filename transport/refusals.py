@@ -43,7 +43,7 @@ REASONS: Final = {
 }
 """Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
-_REMEMBERED: Final = 1_024
+_MOST_REMEMBERED: Final = 1_024
 """The log remembers at most this many pairs of reason and peer, because unauthenticated peers can cause new ones."""
 
 
@@ -94,7 +94,7 @@ class RefusalLog:
             self.counts[refused.reason] += 1
             logged, omitted = self._last.pop(key, (float("-inf"), 0))
             quiet = now - logged < limits.REFUSAL_LOG_SECONDS
-            if len(self._last) >= _REMEMBERED:
+            if len(self._last) >= _MOST_REMEMBERED:
                 del self._last[next(iter(self._last))]
             self._last[key] = (logged, omitted + 1) if quiet else (now, 0)
         if not quiet:

@@ -42,12 +42,12 @@ def _keepalive(idle: int, interval: int, count: int) -> tuple[tuple[int, int, in
     )
 
 
-_MEMBER: Final = (
+_MEMBER_OPTIONS: Final = (
     *_keepalive(2, 1, 3),
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(limits.LINK_IDLE_SECONDS * 1000)),
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
 )
-_EXTERNAL: Final = _keepalive(20, 5, 4)
+_EXTERNAL_OPTIONS: Final = _keepalive(20, 5, 4)
 """The options for a server outside the cluster set no time limit for sent bytes, so it may stop reading for a while."""
 
 
@@ -103,7 +103,7 @@ def accept(listener: Socket) -> tuple[Socket, Address] | None:
         return None
     forks.release(sock.fileno())
     try:
-        _set_options(sock, _MEMBER)
+        _set_options(sock, _MEMBER_OPTIONS)
     except OSError:  # The peer has closed it already.
         sock.close()
         return None
@@ -119,14 +119,14 @@ def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None],
     `origin` is the host at which this node listens. The connection leaves from there, since firewalls know the node by
     that address. If that fails, it leaves from the address that the kernel chooses.
     """
-    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER, origin)
+    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin)
 
 
 def dial_external(address: Address, datagrams: bool, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
     """Connect to a server outside the cluster as `dial` does, by UDP if `datagrams` is True and otherwise by TCP."""
     if datagrams:
         return _connect(address, socket.SOCK_DGRAM, deadline, on_socket, ())
-    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _EXTERNAL)
+    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _EXTERNAL_OPTIONS)
 
 
 def _connect(
@@ -137,8 +137,8 @@ def _connect(
     options: Iterable[tuple[int, int, int]],
     origin: str = "",
 ) -> Socket:
-    found = [(*each, local) for each in _resolve(address, type=kind) for local in origins(origin, each[3][0])]
-    for left, (family, _, protocol, resolved, local) in zip(range(len(found), 0, -1), found, strict=True):
+    attempts = [(*each, local) for each in _resolve(address, type=kind) for local in origins(origin, each[3][0])]
+    for left, (family, _, protocol, resolved, local) in zip(range(len(attempts), 0, -1), attempts, strict=True):
         sock = None
         try:
             sock = socket.socket(family, kind, protocol)  # This fails for an IPv6 address on a kernel without IPv6.
@@ -165,10 +165,10 @@ def origins(host: str, target: str) -> list[str]:
 
     The address "" leaves the choice to the kernel.
     """
-    far = ip_address(target)
+    remote = ip_address(target)
     for each in addresses(host) if host else ():
-        near = ip_address(each)
-        if near.version == far.version and near.is_loopback == far.is_loopback and not near.is_unspecified:
+        local = ip_address(each)
+        if local.version == remote.version and local.is_loopback == remote.is_loopback and not local.is_unspecified:
             return [""] if each == source(target) else [each, ""]
     return [""]
 

@@ -45,7 +45,7 @@ class Stream:
         self.channel = channel
         self.decoder = frames.Decoder()
         self.address = sockets.peer_address(sock)
-        self._ready: deque[Value] = deque()
+        self._unread: deque[Value] = deque()
 
     def authenticated(self, certificate: PeerCertificate, label: str = "") -> None:
         """Note that the peer was admitted as the member with this certificate."""
@@ -72,7 +72,7 @@ class Stream:
             self.channel.write(frames.encode(value))
             self._write(time.monotonic() + timeout)
         except OSError as error:
-            raise self._lost(error) from error
+            raise self._lost_error(error) from error
 
     def receive(self, timeout: float = limits.FRAME_SECONDS) -> Value:
         """Return the next value, which must be complete within `timeout` seconds.
@@ -82,23 +82,23 @@ class Stream:
         """
         deadline = time.monotonic() + timeout
         try:
-            while not self._ready:
+            while not self._unread:
                 if count := self.channel.read_into(self.decoder.room()):
                     self.decoder.advance(count)
-                    self._ready.extend(self.decoder.values())
+                    self._unread.extend(self.decoder.values())
                 else:
                     self.channel.feed(self._read(deadline))
         except OSError as error:
-            raise self._lost(error) from error
-        return self._ready.popleft()
+            raise self._lost_error(error) from error
+        return self._unread.popleft()
 
     def take_unread(self) -> list[Value]:
         """Remove and return the values that `receive` has not returned yet.
 
         They are for the link that takes over the connection.
         """
-        values = list(self._ready)
-        self._ready.clear()
+        values = list(self._unread)
+        self._unread.clear()
         return values
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class Stream:
         self.socket.settimeout(left)
         return self.socket.recv(_READ_BYTES)
 
-    def _lost(self, error: OSError) -> Unavailable:
+    def _lost_error(self, error: OSError) -> Unavailable:
         peer = f"{self.peer} ({self.address})" if self.peer else self.address
         named = f"{self.label} ({self.address})" if self.label else peer
         return Unavailable(

@@ -36,13 +36,20 @@ from raftcluster.transport.ports import Identity, SubjectId
 from raftcluster.transport.refusals import HungUp, Refused
 from raftcluster.transport.sockets import Socket
 
-_VERIFY: Final = {9: "not-yet-valid", 10: "expired", 18: "untrusted", 19: "untrusted", 20: "untrusted", 21: "untrusted"}
+_VERIFY_REASONS: Final = {
+    9: "not-yet-valid",
+    10: "expired",
+    18: "untrusted",
+    19: "untrusted",
+    20: "untrusted",
+    21: "untrusted",
+}
 """Maps OpenSSL's codes X509_V_ERR_* to the reasons for a refusal. Any other code gives the reason "certificate"."""
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
 
-_ALERTS: Final = {
+_ALERT_REASONS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": "untrusted",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "expired",
     "SSLV3_ALERT_BAD_CERTIFICATE": "certificate",
@@ -96,16 +103,16 @@ class Credentials:
         if identity.generation not in self.roots:
             raise Rejected(f"no root of generation {identity.generation}", subject=str(subject))
         if before is None or before.identity != identity:
-            _ = self._client
+            _ = self._client_context
 
     @cached_property
-    def _server(self) -> ssl.SSLContext:
+    def _server_context(self) -> ssl.SSLContext:
         return _context(
             ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL, [*self.roots.values()], self.identity, check_dates=False
         )
 
     @cached_property
-    def _client(self) -> ssl.SSLContext:
+    def _client_context(self) -> ssl.SSLContext:
         return _context(
             ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED, [*self.roots.values()], self.identity, check_dates=False
         )
@@ -117,11 +124,11 @@ class Credentials:
 
     def server_channel(self) -> Channel:
         """Return a new TLS channel for a connection that this node has accepted."""
-        return Channel(self._server, server_side=True)
+        return Channel(self._server_context, server_side=True)
 
     def client_channel(self) -> Channel:
         """Return a new TLS channel for a connection that this node opens to a member."""
-        return Channel(self._client, server_side=False)
+        return Channel(self._client_context, server_side=False)
 
     def verify(self, channel: Channel) -> PeerCertificate | None:
         """Verify and return the peer's certificate after the handshake, or return None if it has sent none.
@@ -253,7 +260,7 @@ class Channel:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            raise _refused(error) from error
+            raise _translate_error(error) from error
         return True
 
     def feed(self, ciphertext: bytes | memoryview) -> None:
@@ -279,7 +286,7 @@ class Channel:
         except (ssl.SSLZeroReturnError, ssl.SSLEOFError) as error:
             raise ConnectionResetError("the peer has closed the connection") from error
         except ssl.SSLError as error:
-            raise _refused(error) from error
+            raise _translate_error(error) from error
         if count == 0:  # `ssl` reports a regular close as an empty read.
             raise ConnectionResetError("the peer has closed the connection")
         self.is_drained = count < len(room) and not self._incoming.pending and not self._incoming.eof
@@ -327,11 +334,11 @@ def _context(
     if roots:
         context.load_verify_locations(cadata="\n".join(root.decode("ascii") for root in roots))
     if identity is not None:
-        _load(context, identity)
+        _load_identity(context, identity)
     return context
 
 
-def _load(context: ssl.SSLContext, identity: Identity) -> None:
+def _load_identity(context: ssl.SSLContext, identity: Identity) -> None:
     """Load the certificate and the key from a file in anonymous memory.
 
     `ssl` reads them from files only, and the key must not be written to a disk again.
@@ -345,10 +352,10 @@ def _load(context: ssl.SSLContext, identity: Identity) -> None:
         ) from error
 
 
-def _refused(error: ssl.SSLError) -> Refused:
+def _translate_error(error: ssl.SSLError) -> Refused:
     if isinstance(error, ssl.SSLCertVerificationError):
         return Refused(
-            _VERIFY.get(error.verify_code, "certificate"),
+            _VERIFY_REASONS.get(error.verify_code, "certificate"),
             f"the peer's certificate: {error.verify_message}",
             remedy="is it of this cluster and of an active generation, and are both clocks right?",
         )
@@ -357,7 +364,7 @@ def _refused(error: ssl.SSLError) -> Refused:
     name = error.reason or "unknown error"
     by_peer = "_ALERT_" in name
     return Refused(
-        _ALERTS.get(name, "tls"),
+        _ALERT_REASONS.get(name, "tls"),
         f"{'the peer refuses' if by_peer else 'TLS'}: {name.lower().replace('_', ' ')}",
         remedy="see the peer's log" if by_peer else "only TLS 1.3 is accepted here",
         by_peer=by_peer,

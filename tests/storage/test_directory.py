@@ -119,9 +119,9 @@ def test_what_another_process_has_made_meanwhile_is_not_made_again(
     def late(path: Path) -> int:
         monkeypatch.undo()
         DataDirectory.create(path).close()
-        return directory._locked(path)
+        return directory._take_lock(path)
 
-    monkeypatch.setattr(directory, "_locked", late)
+    monkeypatch.setattr(directory, "_take_lock", late)
     with pytest.raises(StorageRefusal, match="is a data directory already"):
         DataDirectory.create(root)
     DataDirectory.open(root).close()
