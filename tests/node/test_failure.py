@@ -70,7 +70,7 @@ class Failed(LmdbTableStore):
         super().__init__(path, log=log)
         eventually(lambda: self.health == "failed", what="they have failed")
 
-    def _next(self) -> NoReturn:
+    def _next_job(self) -> NoReturn:
         raise StorageFailed("the disk broke")
 
 
