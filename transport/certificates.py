@@ -102,7 +102,7 @@ def public_key(key_pem: bytes) -> bytes:
 
 
 def key_fingerprint(public: bytes) -> bytes:
-    """Return the pin of a public key (DER): its SHA-256. The key itself is not checked."""
+    """Return the pin of a public key (DER), which is its SHA-256. The key itself is not checked."""
     return hashlib.sha256(public).digest()
 
 
