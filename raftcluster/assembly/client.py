@@ -13,7 +13,7 @@ import os
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.codec import Value
-from raftcluster.internal.aio import AsyncIteration, Iteration
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.mail.files import remote as files
 from raftcluster.mail.greylist import remote as greylist
 from raftcluster.mail.maillog import remote as maillog

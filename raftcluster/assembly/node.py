@@ -19,8 +19,8 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation.paths import FILES as UNIT_FILES_FOLDER
-from raftcluster.internal.aio import twin
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.internal.without_mail import without_mail
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.program import GivenExtensions

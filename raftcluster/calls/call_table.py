@@ -29,9 +29,9 @@ from raftcluster.calls.call import Call, Resumption, Right, Run
 from raftcluster.calls.remote_stream import RemoteIteration, StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.aio import AsyncIteration, Iteration, twin
-from raftcluster.internal.call_threads import in_thread
 from raftcluster.internal.request_ids import draws_one_id, is_drawing
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
+from raftcluster.internal.waiting.call_threads import in_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")

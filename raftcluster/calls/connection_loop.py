@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from typing import Any, Final
 
 from raftcluster.errors import Refusal
-from raftcluster.internal.aio import LoopThread
+from raftcluster.internal.waiting.aio import LoopThread
 
 _NAME: Final = "raftcluster-worker"
 

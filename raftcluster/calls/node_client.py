@@ -16,9 +16,9 @@ from raftcluster.calls.socket_path import lasting_path
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.call_slots import CallSlots
 from raftcluster.internal.machine_parts import by_code
 from raftcluster.internal.request_ids import ID_BYTES, check_request_id, request_id
+from raftcluster.internal.waiting.call_slots import CallSlots
 
 ANSWER_SECONDS: Final = 120.0
 """The limit for calls that the node executes without a deadline, in case it hangs."""

@@ -46,10 +46,10 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Followers, Mailbox, Receiver, release_in_forks
 from raftcluster.internal.confinement import refuse_waiting
-from raftcluster.internal.flags import Flag
-from raftcluster.internal.wakes import TaskWake
+from raftcluster.internal.waiting.aio import Followers, Mailbox, Receiver, release_in_forks
+from raftcluster.internal.waiting.flags import Flag
+from raftcluster.internal.waiting.wakes import TaskWake
 
 log = logging.getLogger("raftcluster.workers")
 

@@ -14,7 +14,7 @@ from raftcluster.calls.node_connection import NodeConnection, OutgoingCall
 from raftcluster.calls.protocol import CANCEL, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.internal.lines import Lines, Outlook
+from raftcluster.internal.waiting.lines import Lines, Outlook
 
 T = TypeVar("T")
 

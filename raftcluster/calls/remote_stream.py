@@ -1,6 +1,6 @@
 """A stream of the node in another process.
 
-It is a cursor (see `raftcluster.internal.aio`) over the items that the connection receives. The node is at most
+It is a cursor (see `raftcluster.internal.waiting.aio`) over the items that the connection receives. The node is at most
 `limits.WORKER_WINDOW` items ahead of the reader. When a worker's connection is lost, an endless stream continues at its
 position, and yields each item once. Other streams are repeated on the next connection if they have delivered nothing
 yet.
@@ -21,8 +21,8 @@ from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, Cursor, Idle, Iteration
-from raftcluster.internal.wakes import run_blocking
+from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
+from raftcluster.internal.waiting.wakes import run_blocking
 
 
 class _End(Exception):

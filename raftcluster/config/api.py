@@ -53,12 +53,12 @@ from raftcluster.config.typed_settings import TypedSettings, check_schemas, read
 from raftcluster.config.uploads import upload_large
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.arguments import check_deadline, to_count
-from raftcluster.internal.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
+from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.machine import ReadTables
 
 

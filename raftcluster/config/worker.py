@@ -15,8 +15,8 @@ from raftcluster.config.remote import RemoteConfig
 from raftcluster.config.rules import check_prefix
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.aio import twin
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.waiting.aio import twin
 
 POLL_SECONDS: Final = 0.5
 

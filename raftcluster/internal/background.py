@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.flags import Flag
 from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
 """A step returns this pause if there is nothing to do before the next `wake`."""

@@ -23,7 +23,7 @@ FORMER: Final = {
     "raftcluster.discovery.site": "raftcluster.hosts.discovery.provider",
     "raftcluster.failpoints": "raftcluster.internal.failpoints",
     "raftcluster.heap": "raftcluster.internal.malloc",
-    "raftcluster.iteration": "raftcluster.internal.aio",
+    "raftcluster.iteration": "raftcluster.internal.waiting.aio",
     "raftcluster.limits": "raftcluster.assembly.former_limits",
     "raftcluster.machines.config.rules": "raftcluster.config.rules",
     "raftcluster.push.artefact": "raftcluster.hosts.installation.artefact",

@@ -6,11 +6,11 @@ from functools import partial
 from typing import Final
 
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Followers, twin
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.lines import Lines
 from raftcluster.internal.machine_parts import milliseconds
+from raftcluster.internal.waiting.aio import Followers, twin
+from raftcluster.internal.waiting.lines import Lines
 from raftcluster.leases.holder import Lease, OnLost
 from raftcluster.leases.machine import NAME, Tenure, check_name, check_times, read_leases
 from raftcluster.machine import ReadTables

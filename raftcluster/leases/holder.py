@@ -35,12 +35,12 @@ from typing import Final, Self
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import forks, limits
-from raftcluster.internal.completions import Submit, complete
 from raftcluster.internal.confinement import refuse_waiting
-from raftcluster.internal.flags import Flag
 from raftcluster.internal.host import Host
-from raftcluster.internal.lines import Lines, Outlook
 from raftcluster.internal.request_ids import current_caller, exempt_from_once, request_id
+from raftcluster.internal.waiting.completions import Submit, complete
+from raftcluster.internal.waiting.flags import Flag
+from raftcluster.internal.waiting.lines import Lines, Outlook
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
 from raftcluster.machine import ReadTables
 

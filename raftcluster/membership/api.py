@@ -16,10 +16,10 @@ from typing import Literal
 
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
 from raftcluster.membership.features import Feature, listed

@@ -19,11 +19,11 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.aio import twin
 from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership import manifest_chain, roles
 from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
 from raftcluster.membership.audit_trail import attributed

@@ -16,9 +16,9 @@ from raftcluster.calls.results import (
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, Iteration
-from raftcluster.internal.call_slots import CallSlots
-from raftcluster.internal.cursors import ConsumerCursor, FellBehind
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
+from raftcluster.internal.waiting.call_slots import CallSlots
+from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
 from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})

@@ -30,7 +30,7 @@ node's `batch_gate` enables their feature.
 an upgrade.
 """
 
-from raftcluster.internal.cursors import FellBehind
+from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.objects.batch import CallBatch
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.encoding import StoredAs

@@ -6,9 +6,9 @@ from collections import deque
 
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.internal.aio import Idle
-from raftcluster.internal.cursors import PAGE, RETRY_SECONDS, FellBehind
 from raftcluster.internal.host import Host
+from raftcluster.internal.waiting.aio import Idle
+from raftcluster.internal.waiting.cursors import PAGE, RETRY_SECONDS, FellBehind
 from raftcluster.machine import ReadTables
 from raftcluster.objects.rows import ObjectRows, table_prefix
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
 from raftcluster.codec import Value
-from raftcluster.internal.aio import AsyncIteration, Iteration
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.objects.table_type import TableType
 
 K = TypeVar("K")

@@ -19,12 +19,12 @@ from raftcluster.codec import Value
 from raftcluster.config import remote as config
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, twin
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
-from raftcluster.internal.leaders import Leaders
-from raftcluster.internal.lines import Lines
-from raftcluster.internal.wakes import run_blocking
+from raftcluster.internal.waiting.aio import AsyncIteration, twin
+from raftcluster.internal.waiting.leaders import Leaders
+from raftcluster.internal.waiting.lines import Lines
+from raftcluster.internal.waiting.wakes import run_blocking
 from raftcluster.leases import machine as lease
 from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables

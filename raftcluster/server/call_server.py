@@ -55,10 +55,17 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.aio import AsyncIteration, LoopThread, Mailbox, release_in_forks, repeat, stop_listening
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.request_ids import check_request_id, ids_within
 from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.waiting.aio import (
+    AsyncIteration,
+    LoopThread,
+    Mailbox,
+    release_in_forks,
+    repeat,
+    stop_listening,
+)
 from raftcluster.internal.without_mail import without_mail
 from raftcluster.leases import machine as lease
 from raftcluster.server import access, admin, api

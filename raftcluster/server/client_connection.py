@@ -32,7 +32,7 @@ from raftcluster.calls.protocol import (
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Receiver, release_in_forks
+from raftcluster.internal.waiting.aio import Receiver, release_in_forks
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0

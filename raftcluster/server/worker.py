@@ -13,11 +13,11 @@ from raftcluster.codec import Value
 from raftcluster.config.worker import WorkerConfig
 from raftcluster.errors import Unavailable
 from raftcluster.internal import forks, limits
-from raftcluster.internal.aio import Followers
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import Completion
-from raftcluster.internal.leaders import LeaderCallback
 from raftcluster.internal.request_ids import from_uuid
+from raftcluster.internal.waiting.aio import Followers
+from raftcluster.internal.waiting.leaders import LeaderCallback
 from raftcluster.leases import machine as lease
 from raftcluster.leases.api import Leases
 from raftcluster.leases.remote import WorkerLeaseHost

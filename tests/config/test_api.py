@@ -16,10 +16,10 @@ from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine, ConfigVersion
 from raftcluster.config.rules import CyclicValue, Forgotten, NodeLocal, RevisionMismatch, ValueTooLarge
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.internal import cursors as stream
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Iteration
-from raftcluster.internal.cursors import FellBehind
+from raftcluster.internal.waiting import cursors as stream
+from raftcluster.internal.waiting.aio import Iteration
+from raftcluster.internal.waiting.cursors import FellBehind
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 

@@ -15,7 +15,7 @@ BY_HAND = [
     ("raftcluster/consensus/runtime.py", STOPS_NODE),
     ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
     ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
-    ("raftcluster/internal/call_threads.py", "The task that waits gets the error."),
+    ("raftcluster/internal/waiting/call_threads.py", "The task that waits gets the error."),
     ("raftcluster/internal/reading.py", ONE_REQUEST),
     ("raftcluster/internal/supervision.py", "This makes the supervised threads."),
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),

@@ -13,7 +13,7 @@ from raftcluster import Node
 from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import Rejected
-from raftcluster.internal.aio import twin
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.leases.api import Leases
 from raftcluster.leases.holder import Lease
 from raftcluster.mail.greylist.api import Greylist

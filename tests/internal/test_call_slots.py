@@ -6,8 +6,8 @@ import asyncio
 from types import SimpleNamespace
 
 from raftcluster.errors import Unavailable
-from raftcluster.internal import call_slots
-from raftcluster.internal.call_slots import CALLS_AT_ONCE, CallSlots
+from raftcluster.internal.waiting import call_slots
+from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE, CallSlots
 
 
 def test_reads_that_succeed_all_get_a_slot_however_long_they_wait(monkeypatch) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.internal.aio import LoopThread, stop_listening
+from raftcluster.internal.waiting.aio import LoopThread, stop_listening
 
 TIMES = 50
 

@@ -15,8 +15,8 @@ import pytest
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
 from raftcluster.calls.remote_lines import CHANGES
 from raftcluster.events.system_log import SystemLog
-from raftcluster.internal.call_slots import CALLS_AT_ONCE
-from raftcluster.internal.lines import POLL_SECONDS, Lines, Outlook
+from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE
+from raftcluster.internal.waiting.lines import POLL_SECONDS, Lines, Outlook
 from raftcluster.objects import Delivery, Dict, Queue, read
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.internal.cursors import FellBehind
+from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.notifications import machine as notifications_machine
 from raftcluster.notifications.api import Notifications
 from raftcluster.notifications.machine import NotificationsMachine, read_cursor

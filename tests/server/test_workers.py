@@ -32,7 +32,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.cursors import FellBehind
+from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.leases.machine import LeaseHeld
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict

@@ -7,7 +7,7 @@ import smtplib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from raftcluster.internal.aio import LoopThread
+from raftcluster.internal.waiting.aio import LoopThread
 
 EXTENSIONS = ("SIZE", "DSN", "8BITMIME", "SMTPUTF8")
 

@@ -22,9 +22,9 @@ from raftcluster.codec import Value
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusal, Unavailable
 from raftcluster.extension import RecordedFiles
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid, to_seconds
 from raftcluster.internal.background import BackgroundTask
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 

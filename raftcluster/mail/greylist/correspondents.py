@@ -13,11 +13,11 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.machine.machine import NAME

@@ -14,10 +14,10 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.request_ids import draws_one_id, outside_once
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import record_file
 from raftcluster.mail.greylist.idn import spellings_of

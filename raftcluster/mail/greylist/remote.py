@@ -14,9 +14,9 @@ from raftcluster.calls.call import Call, OnResult, Shortcut
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.node_client import NODE_SHARE
 from raftcluster.codec import Value
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.correspondents import Correspondents
 from raftcluster.mail.greylist.dns.blocklists import without_keys

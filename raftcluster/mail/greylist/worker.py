@@ -21,8 +21,8 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
-from raftcluster.internal.flags import Flag
 from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.waiting.flags import Flag
 from raftcluster.mail.greylist.answer_sheet import AnswerSheet, check_mail, check_types, check_valid, to_mails
 from raftcluster.mail.greylist.batches import OnAnswers, answer_one
 from raftcluster.mail.greylist.decider import CANNOT_DECIDE

@@ -11,7 +11,7 @@ from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import RemoteCursor
 from raftcluster.codec import Value
-from raftcluster.internal.aio import Idle, twin
+from raftcluster.internal.waiting.aio import Idle, twin
 from raftcluster.mail.maillog.merge import Batch, LineBatch
 
 CALLS: Final = CallTable()

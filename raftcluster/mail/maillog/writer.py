@@ -21,8 +21,8 @@ from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
-from raftcluster.internal.flags import Doorbell
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
 from raftcluster.mail.maillog.files import Appender
 from raftcluster.mail.maillog.settings import MailLogSettings

@@ -20,12 +20,12 @@ from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.aio import twin
 from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import by_code, check_text, milliseconds
 from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient

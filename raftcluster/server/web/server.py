@@ -13,8 +13,8 @@ from tornado.web import Application
 
 from raftcluster.errors import AddressInUse
 from raftcluster.internal import forks, limits
-from raftcluster.internal.aio import LoopThread, repeat
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.waiting.aio import LoopThread, repeat
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 from tornado.web import Application, RequestHandler
 
 from raftcluster.internal import limits
-from raftcluster.internal.aio import LoopThread
+from raftcluster.internal.waiting.aio import LoopThread
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.server.web.routes import HEADERS
 from raftcluster.server.web.server import BoundedServer, open_listener, serve

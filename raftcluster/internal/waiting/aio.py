@@ -24,13 +24,13 @@ from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, S
 from weakref import WeakSet
 
 from raftcluster.internal import forks, limits
-from raftcluster.internal.call_threads import in_thread, in_thread_within
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
-from raftcluster.internal.flags import Doorbell, Flag
 from raftcluster.internal.request_ids import ids_within, is_drawing, request_id
 from raftcluster.internal.supervision import SupervisedPart
-from raftcluster.internal.wakes import TaskWake
+from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
+from raftcluster.internal.waiting.flags import Doorbell, Flag
+from raftcluster.internal.waiting.wakes import TaskWake
 
 S = TypeVar("S")
 P = ParamSpec("P")

@@ -15,10 +15,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
-from raftcluster.internal.aio import AwaitedCursor, Cursor, Idle
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.request_ids import outside_once
-from raftcluster.internal.wakes import run_blocking
+from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle
+from raftcluster.internal.waiting.wakes import run_blocking
 from raftcluster.machine import ReadTables
 
 R = TypeVar("R")

@@ -10,10 +10,10 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.aio import Followers, Idle, Iteration
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.background import Background
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.waiting.aio import Followers, Idle, Iteration
 
 log = logging.getLogger("raftcluster.node")
 
@@ -36,7 +36,7 @@ class Leaders(Followers):
 
 
 class _Cursor:
-    """A `raftcluster.internal.aio.Cursor`."""
+    """A `raftcluster.internal.waiting.aio.Cursor`."""
 
     def __init__(self, leader: Callable[[], str | None]) -> None:
         self._leader = leader

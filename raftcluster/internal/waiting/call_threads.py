@@ -16,7 +16,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, Final, TypeVar
 
 from raftcluster.errors import Unavailable
-from raftcluster.internal.call_slots import CallSlots
+from raftcluster.internal.waiting.call_slots import CallSlots
 
 T = TypeVar("T")
 _Work = Callable[[], None]

@@ -22,9 +22,9 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import forks, limits
-from raftcluster.internal.aio import AsyncIteration, Followers, Idle
 from raftcluster.internal.request_ids import RepeatedIds
-from raftcluster.internal.wakes import TaskWake, ThreadWake, Wake, run_blocking
+from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
+from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_blocking
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from raftcluster.internal.confinement import refuse_waiting
-from raftcluster.internal.flags import Flag
+from raftcluster.internal.waiting.flags import Flag
 
 T = TypeVar("T")
 
