@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 import raftcluster
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, control, reason_option
-from raftcluster.internal.without_mail import without_mail
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {

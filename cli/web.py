@@ -12,10 +12,10 @@ from raftcluster.calls.results import (
     DeskLinkDict,
     WebTokenDict,
 )
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
 from raftcluster.cli.common import Commands, Duration, author, control, reason_option
 from raftcluster.errors import Refusal
-from raftcluster.internal.without_mail import without_mail
 
 
 @click.group(cls=Commands)

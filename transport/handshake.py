@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from raftcluster.codec import Value
-from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.transport.ports import Peer, SubjectId
 from raftcluster.transport.refusals import REASONS, Refused
 
@@ -41,6 +40,8 @@ ROSTER: Final = "roster"
 
 _TEXT_CHARACTERS: Final = 500
 """A peer's text is cut to this length before it goes into a log or an error."""
+NAME_THE_APP: Final = "on the command line, name a program's own classes and product with --app MODULE:NAME"
+"""This ends the remedy of a refusal for other state machines or another product."""
 
 
 def hello(cluster_id: str, kind: str, about: Mapping[str, Any]) -> dict[str, Value]:

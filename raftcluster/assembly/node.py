@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
 from raftcluster.assembly import defaults
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
@@ -21,7 +22,6 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation.paths import FILES as UNIT_FILES_FOLDER
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.internal.without_mail import without_mail
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.program import GivenExtensions
 from raftcluster.machine import StateMachine

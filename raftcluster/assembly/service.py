@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Unpack
 from raftcluster.assembly import defaults
 from raftcluster.assembly.node import Node, NodeSettings, mail_features_needed
 from raftcluster.assembly.operations import join
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.without_mail import without_mail
 from raftcluster.lifecycle.forming.mark_alarm import MarkAlarm
 from raftcluster.server.service import CoreService
 

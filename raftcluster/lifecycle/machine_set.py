@@ -20,7 +20,6 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.extension import Extension
-from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import check_not_async, invalid, to_names
 from raftcluster.internal.feature_gate import GatedMachine
 from raftcluster.leases.machine import LeaseMachine
@@ -33,6 +32,7 @@ from raftcluster.migration import Migration, is_migration, schemas_after, target
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import check_table
 from raftcluster.storage.tables import LmdbTableStore
+from raftcluster.transport.handshake import NAME_THE_APP
 
 
 class MachineSet:

@@ -19,7 +19,6 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import draws_one_id
@@ -47,7 +46,7 @@ from raftcluster.transport.certificates import (
     validity,
     verify_leaf,
 )
-from raftcluster.transport.handshake import differing_machines
+from raftcluster.transport.handshake import NAME_THE_APP, differing_machines
 
 WAIT_SECONDS: Final = 60.0
 """More than all deadlines of a generation together."""

@@ -44,6 +44,7 @@ from raftcluster.calls.protocol import (
 )
 from raftcluster.calls.releases import MINOR
 from raftcluster.calls.socket_path import lasting_path
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.codec import Value, pack, unpack_with_surrogates
 from raftcluster.errors import (
     AddressInUse,
@@ -66,7 +67,6 @@ from raftcluster.internal.waiting.aio import (
     repeat,
     stop_listening,
 )
-from raftcluster.internal.without_mail import without_mail
 from raftcluster.leases import machine as lease
 from raftcluster.server import access, admin, api
 from raftcluster.server.client_connection import ClientConnection

@@ -27,7 +27,6 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
-from raftcluster.internal.app_option import NAME_THE_APP
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.progress import occasionally
@@ -51,6 +50,7 @@ from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.ports import Chunk
 from raftcluster.storage.tables import LmdbTableStore
+from raftcluster.transport.handshake import NAME_THE_APP
 from raftcluster.transport.ports import Address
 
 

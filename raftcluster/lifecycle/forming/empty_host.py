@@ -29,7 +29,6 @@ from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import limits
-from raftcluster.internal.two_hosts import two_hosts_note
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -41,6 +40,7 @@ from raftcluster.membership.cleanup import MARKER
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.tombstone import Archive, find_tombstone
+from raftcluster.membership.two_hosts import two_hosts_note
 from raftcluster.storage.directory import DataDirectory, archive, read_object
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import make_request, new_key

@@ -11,7 +11,6 @@ from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import Rewindable
-from raftcluster.internal.two_hosts import GREYLIST_ALONE
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.mail.greylist import audit
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders
@@ -30,6 +29,8 @@ from raftcluster.status import ClusterOverview
 TRAINING: Final = (
     "greylisting is in training, so all mail passes (to end the training: raftcluster greylist settings training=false)"
 )
+GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
+"""This command lets each host greylist while the other one is down."""
 STRANGERS_PASS: Final = f"if one of the two hosts fails, the other lets every stranger pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """The counters of these begin at 0, since a rate misses the first count of a new series."""

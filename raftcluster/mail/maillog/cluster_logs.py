@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Unavailable
-from raftcluster.internal.without_mail import without_mail
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.files import LogPage

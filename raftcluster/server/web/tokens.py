@@ -14,11 +14,11 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
+from raftcluster.calls.without_mail import without_mail
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.without_mail import without_mail
 from raftcluster.server.web import desk_links
 
 if TYPE_CHECKING:

@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
-"""This command lets each host greylist while the other one is down."""
-
 
 def two_hosts_note(*, has_mail: bool) -> str:
     """Return what the remaining host can and cannot do when the other one has failed."""

@@ -1,11 +1,8 @@
-"""The words with which errors and alarms point to `--app`, the option that names a program's own classes."""
+"""The words with which a node's alarms point to `--app`, the option that names a program's own classes."""
 
 from __future__ import annotations
 
 from typing import Final
-
-NAME_THE_APP: Final = "on the command line, name a program's own classes and product with --app MODULE:NAME"
-"""This ends the remedy of a refusal for other state machines or another product."""
 
 _COMMANDS_THAT_NEED_IT: Final = ("raftcluster rejoin", "raftcluster recover")
 
