@@ -22,10 +22,11 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.events.system_log import SystemLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, id_at
+from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.extension import FOLDER
 from raftcluster.mail.quarantine.held_mail import KEY
+from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
 from tests.support.helpers import free_ports

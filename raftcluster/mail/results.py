@@ -65,7 +65,7 @@ class GreylistSettingsDict(TypedDict):
 
 
 class MessageSummaryDict(TypedDict):
-    """The fields of `mail.quarantine.api.MessageSummary`."""
+    """The fields of `mail.quarantine.results.MessageSummary`."""
 
     id: str
     captured: int
@@ -80,7 +80,7 @@ class MessageSummaryDict(TypedDict):
 
 
 class ListingDict(TypedDict):
-    """The fields of `mail.quarantine.api.Listing`."""
+    """The fields of `mail.quarantine.results.Listing`."""
 
     messages: list[MessageSummaryDict]
     next: str
@@ -116,7 +116,7 @@ class SearchPageDict(TypedDict):
 
 
 class RecipientStateDict(TypedDict):
-    """The fields of `mail.quarantine.api.RecipientState`."""
+    """The fields of `mail.quarantine.results.RecipientState`."""
 
     number: int
     address: bytes
@@ -133,7 +133,7 @@ class RecipientStateDict(TypedDict):
 
 
 class MessageDetailsDict(TypedDict):
-    """The fields of `mail.quarantine.api.Details`."""
+    """The fields of `mail.quarantine.results.Details`."""
 
     id: str
     captured: int
@@ -178,7 +178,7 @@ class ReleaseOutcomeDict(TypedDict):
 
 
 class DiscardedDict(TypedDict):
-    """The fields of `mail.quarantine.api.Discarded`."""
+    """The fields of `mail.quarantine.results.Discarded`."""
 
     messages: int
     claimed: list[str]

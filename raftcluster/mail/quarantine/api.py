@@ -1,20 +1,14 @@
 """The quarantine's API: `node.quarantine`.
 
-A release claims the recipient for a limited time, delivers, and commits the outcome. DESIGN.md says how often a message
-can arrive, and why it cannot go to another address. The kinds of `Rejected` that are raised here are in `machine`.
+The types that its calls return are in `results`, and the steps of a release in `release`. The kinds of `Rejected` that
+are raised here are in `machine`.
 """
 
 from __future__ import annotations
 
-import hashlib
-import logging
-import os
-import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
@@ -23,38 +17,34 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import by_code, check_text, milliseconds
-from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
+from raftcluster.internal.machine_parts import milliseconds
+from raftcluster.internal.request_ids import draws_one_id, outside_once
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.envelope import Envelope, Recipient
+from raftcluster.mail.quarantine.attachment import Attachment, Deliver, OpenMessage
+from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.features import UPKEEP
 from raftcluster.mail.quarantine.headers import read_headers
+from raftcluster.mail.quarantine.ids import make_id, to_ident
 from raftcluster.mail.quarantine.machine import (
     BATCH_MESSAGES,
-    ID_BYTES,
-    KINDS,
     NAME,
-    Claimed,
-    ClaimLost,
     Content,
-    DeliveryFailed,
     HeldMessage,
     QuarantineFull,
     Release,
-    Tampered,
-    UnknownMessage,
-    check_claimable,
     check_key,
     read_message,
     read_page,
-    read_release,
     read_releases,
     read_usage,
 )
-from raftcluster.mail.quarantine.matching import original_address, to_terms
+from raftcluster.mail.quarantine.matching import to_terms
+from raftcluster.mail.quarantine.proposals import cut, propose
 from raftcluster.mail.quarantine.reading import END, skip_earlier
+from raftcluster.mail.quarantine.release import Releaser, with_alone_advice
+from raftcluster.mail.quarantine.results import Details, Discarded, Listing, RecipientState, recipient_state, summarize
 from raftcluster.mail.quarantine.room import cluster_remedy
 from raftcluster.mail.quarantine.search import FoundMessage, Search, SearchPage, describe
 from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
@@ -73,8 +63,6 @@ if TYPE_CHECKING:
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
 """A message with this lifetime, the default one, is held for the retention of the settings."""
-QUARANTINE_READ_SECONDS: Final = 60.0
-"""A release may take this long to read the message before it claims it. The command line gives up after 120 s."""
 QUARANTINE_PAGE: Final = 100
 """A page of the list has at most this many messages."""
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB
@@ -84,100 +72,6 @@ assert config_limits.CONFIG_VALUE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < cor
     "The largest call fits a frame."
 )
 assert QUARANTINE_PAGE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < core_limits.FRAME_BYTES, "A page fits a frame."
-
-
-Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
-"""A function that delivers a message to one recipient, and returns the server's answer.
-
-It gets the envelope, the recipient, the message, and a function that returns the seconds left. It is called once per
-claim, on the caller's thread. It raises `DeliveryFailed` when the message was certainly not accepted, and
-`OutcomeUnknown` when it may have been. It must not complete the transaction once no seconds are left, because another
-node may be delivering the message then.
-"""
-
-log = logging.getLogger("raftcluster.quarantine")
-
-OpenMessage = Callable[[str], BinaryIO]
-"""A function that opens the message which the product keeps under a reference, or raises `OSError`.
-
-The file has the bytes of DATA, without the doubling of dots.
-"""
-
-QUORUM_SECONDS: Final = 3.0
-"""`release_alone` waits this long for a quorum, which outlasts an election."""
-RETRY_SECONDS: Final = 0.2
-_TIME_BYTES: Final = 6
-
-
-class MessageSummary(NamedTuple):
-    """A message in a list. Times are cluster time in milliseconds."""
-
-    id: str
-    captured: int
-    expires: int
-    node: str
-    sender: bytes
-    first: bytes
-    """The first recipient's address; in a search, of the first one that was found."""
-    recipients: int
-    delivered: int
-    """The number of recipients that have it."""
-    size: int
-    reason: str
-
-
-class Listing(NamedTuple):
-    """A page of the list, in the order of capture."""
-
-    messages: list[MessageSummary]
-    next: str
-    """The id after which the next page begins; empty at the end."""
-
-
-class RecipientState(NamedTuple):
-    """A recipient as captured, and the release to it: see `Release`."""
-
-    number: int
-    address: bytes
-    orcpt: str
-    notify: str
-    state: str
-    node: str
-    author: str
-    since: int
-    until: int
-    claims: int
-    deliveries: int
-    detail: str
-
-
-class Details(NamedTuple):
-    """Everything about one message. Times are cluster time in milliseconds."""
-
-    id: str
-    captured: int
-    expires: int
-    node: str
-    sender: bytes
-    ret: str
-    envid: str
-    smtputf8: bool
-    size: int
-    digest: bytes
-    reference: str
-    reason: str
-    intact: bool | None
-    """True when the seal fits; None where no key is attached."""
-    recipients: list[RecipientState]
-
-
-class Discarded(NamedTuple):
-    """The outcome of `Quarantine.discard_many`."""
-
-    messages: int
-    """The number of messages that were discarded."""
-    claimed: list[str]
-    """The ids of the messages that stay, because they are being released."""
 
 
 class Quarantine:
@@ -209,14 +103,12 @@ class Quarantine:
         self._host = host
         self._alone = alone
         self._enable_feature = enable_feature
-        self._keys: list[bytes] = []
-        self._open: OpenMessage | None = None
+        self._attachment = Attachment(host)
+        self._releaser = Releaser(host, self._attachment, self._delivery_of, enable_feature, alone)
         self.index: SearchIndex | None = None
         """The index that speeds up `search`. A node that keeps the messages itself sets it."""
         self.delivery_for: Callable[[str], Deliver] | None = None
         """Chooses the delivery by the host that has held a message. A node that keeps the messages itself sets it."""
-        self._deliver: Deliver | None = None
-        self._closed = threading.Event()
 
     def attach(
         self,
@@ -240,13 +132,15 @@ class Quarantine:
         keys = [key] if isinstance(key, bytes) else list(key)
         for each in keys or [b""]:
             check_key(each)
-        self._keys, self._open, self._deliver = keys, open_message, deliver
+        self._attachment.keys = keys
+        self._attachment.open_message = open_message
+        self._attachment.deliver = deliver
         self.delivery_for = None
 
     def new_id(self) -> str:
         """Return an id for a `capture` that may be repeated. It cannot be guessed, and later ids are greater."""
         now = self._host.query(NAME, lambda tables, now: now)
-        return (now.to_bytes(_TIME_BYTES, "big") + os.urandom(ID_BYTES - _TIME_BYTES)).hex()
+        return make_id(now)
 
     anew_id = twin(new_id)
 
@@ -282,17 +176,17 @@ class Quarantine:
             QuarantineFull: There is no room. Answer the SMTP client with 451, so that it keeps the message.
             Rejected: No key is attached, the envelope has no recipient, or an argument is invalid.
         """
-        if not self._keys:
+        if not self._attachment.keys:
             raise Rejected("there is no key to seal it with", subject="key", remedy="call `quarantine.attach` first")
         ident = self.new_id() if id is None else id
         about = (digest, size, reference, reason, milliseconds(lifetime), self._host.name)
-        content = Content(_ident(ident), envelope.values(), *about)
+        content = Content(to_ident(ident), envelope.values(), *about)
         content.check()
-        seal = content.seal(self._keys[0])
+        seal = content.seal(self._attachment.keys[0])
         try:
             # The message's id makes a repetition harmless. A repeated request id would get the stored refusal again.
             with outside_once():
-                self._propose(["capture", *content, seal], deadline=deadline)
+                propose(self._host, ["capture", *content, seal], deadline=deadline)
         except QuarantineFull as error:
             error.remedy = cluster_remedy(self.settings())
             raise
@@ -327,7 +221,7 @@ class Quarantine:
         Returns:
             The page's `messages`, and in `next` the id after which the next page begins. That is empty at the end.
         """
-        start = _ident(after) if after else b""
+        start = to_ident(after) if after else b""
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
@@ -335,7 +229,7 @@ class Quarantine:
             return read_page(tables, now, position, limit, QUARANTINE_PAGE_BYTES) if is_reached else ([], position)
 
         found, last = self._host.query(NAME, read, consistency=consistency)
-        summaries = (_summary(each, sender, recipient, address) for each in found if each.captured >= since * 1000)
+        summaries = (summarize(each, sender, recipient, address) for each in found if each.captured >= since * 1000)
         return Listing([each for each in summaries if each], last.hex())
 
     alist = twin(list)  # noqa: A003
@@ -385,7 +279,7 @@ class Quarantine:
         terms = to_terms(sender, recipient, address, subject, since, before, exact)
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
         search = Search(self._host, self._open_here(), self.index, terms)
-        return search.page(_ident(cursor) if cursor else END, limit, consistency)
+        return search.page(to_ident(cursor) if cursor else END, limit, consistency)
 
     asearch = twin(search)
 
@@ -398,7 +292,7 @@ class Quarantine:
         Raises:
             UnknownMessage: The quarantine holds no such message.
         """
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
         return describe(message, self._open_here())
 
     adescribe = twin(describe)
@@ -418,10 +312,9 @@ class Quarantine:
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
-        if self._open is None:
-            raise self._not_attached()
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
-        return read_verdict(_read_body(self._open, message.content)).malware
+        self._attachment.check_can_read()
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
+        return read_verdict(self._attachment.read_body(message.content)).malware
 
     ais_malware = twin(is_malware)
 
@@ -435,7 +328,7 @@ class Quarantine:
         Raises:
             UnknownMessage: The quarantine holds no such message.
         """
-        ident = _ident(id)
+        ident = to_ident(id)
 
         def read(tables: ReadTables, now: int) -> tuple[HeldMessage, list[Release]]:
             message = read_message(tables, now, ident)
@@ -444,7 +337,8 @@ class Quarantine:
         message, releases = self._host.query(NAME, read, consistency=consistency)
         if self._alone is not None:
             releases = [self._alone.with_notes(ident, each) for each in releases]
-        content, envelope = message.content, message.envelope
+        content = message.content
+        envelope = message.envelope
         return Details(
             id,
             message.captured,
@@ -458,8 +352,8 @@ class Quarantine:
             content.digest,
             content.reference,
             content.reason,
-            content.is_sealed(message.seal, self._keys) if self._keys else None,
-            [_recipient_state(*each) for each in zip(envelope.recipients, releases, strict=True)],
+            content.is_sealed(message.seal, self._attachment.keys) if self._attachment.keys else None,
+            [recipient_state(*each) for each in zip(envelope.recipients, releases, strict=True)],
         )
 
     ashow = twin(show)
@@ -478,10 +372,9 @@ class Quarantine:
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
-        if self._open is None:
-            raise self._not_attached()
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _ident(id)))
-        return read_headers(_read_body(self._open, message.content))
+        self._attachment.check_can_read()
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
+        return read_headers(self._attachment.read_body(message.content))
 
     aheaders = twin(headers)
 
@@ -503,16 +396,15 @@ class Quarantine:
             Rejected: No `open_message` is attached, or a member's version lacks the feature.
             Unavailable: The cluster cannot record the act, so the message is not given.
         """
-        if self._open is None:
-            raise self._not_attached()
-        ident = _ident(id)
+        self._attachment.check_can_read()
+        ident = to_ident(id)
         message = self._host.query(
             NAME, lambda tables, now: read_message(tables, now, ident), consistency="linearizable", deadline=deadline
         )
-        self._check_seal(message)
-        body = _read_body(self._open, message.content)
+        self._attachment.check_seal(message)
+        body = self._attachment.read_body(message.content)
         self._enable_feature(UPKEEP)
-        self._propose(["export", ident, author, self._host.name], deadline=deadline)
+        propose(self._host, ["export", ident, author, self._host.name], deadline=deadline)
         return body
 
     aexport = twin(export)
@@ -588,7 +480,7 @@ class Quarantine:
         """
         changes = _to_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
         self._enable_feature(UPKEEP)
-        self._propose(["settings", changes, author, self._host.name, reason], deadline=deadline)
+        propose(self._host, ["settings", changes, author, self._host.name, reason], deadline=deadline)
 
     aconfigure = twin(configure)
 
@@ -634,59 +526,7 @@ class Quarantine:
             DeliveryFailed: The message could not be read or sent. It may be released again.
             Unavailable: The cluster or the message's store did not answer in time.
         """
-        with exempt_from_once():
-            return self._release(id, number, author, again, claim, deadline)
-
-    def _release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
-        if self._open is None or self._deliver is None:
-            raise self._not_attached()
-        ident = _ident(id)
-
-        def read(tables: ReadTables, now: int) -> tuple[HeldMessage, Release]:
-            message = read_message(tables, now, ident)
-            last = read_release(tables, message, number)
-            if not (again and last.state == "delivered"):
-                check_claimable(message, last, now)
-            return message, last
-
-        try:
-            message, last = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
-        except Unavailable as error:
-            raise self._advising_alone(error, id, str(number)) from error
-        self._check_seal(message)
-        with self._alone.ordinary(ident, number) if self._alone else nullcontext():
-            return self._claim_and_deliver(message, last, author, claim, deadline)
-
-    def _claim_and_deliver(
-        self, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
-    ) -> RecipientState:
-        assert self._open is not None
-        deliver = self._delivery_of(message)
-        ident = message.content.id
-        number = last.number
-        arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
-        command = ["claim", *arguments]
-        if last.state == "delivered":
-            self._enable_feature(UPKEEP)
-            command = ["claim-again", *arguments, last.token]
-        begin = _boot_seconds()
-        recipient, body = message.envelope.recipients[number - 1], _read_body(self._open, message.content)
-        if (seconds := _boot_seconds() - begin) > QUARANTINE_READ_SECONDS:
-            text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
-            raise Unavailable(text, subject=ident.hex(), remedy="see to its store, and release it again")
-        end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # before another node can claim it: see DESIGN.md
-        token = self._claim(command, deadline)
-        try:
-            said = deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
-        except DeliveryFailed as error:
-            self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
-            raise
-        if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
-            log.warning("message %s, recipient %d: delivered here, and by another claim as well", ident.hex(), number)
-        release = self._host.query(
-            NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), number)
-        )
-        return _recipient_state(recipient, release)
+        return self._releaser.release(id, number, author, again, claim, deadline)
 
     arelease = twin(release)
 
@@ -713,45 +553,9 @@ class Quarantine:
             Unavailable: Neither this host nor a member that answers has the message.
             RaftclusterError: Any other error that `release` raises, or the note cannot be written.
         """
-        if self._open is None or self._deliver is None or self._alone is None:
-            raise self._not_attached()
-        ident = _ident(id)
-        number = to_count(number, "number")
-        check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
-        if self._has_quorum():
-            return self.release(id, number, author=author, again=again)
-
-        def read(tables: ReadTables, now: int) -> HeldMessage:
-            message = read_message(tables, now, ident)
-            last = read_release(tables, message, number)
-            if not again:
-                _check_unreleased(message, last, now)
-            return message
-
-        with self._alone.exclusive(ident, number, again=again):
-            message = self._host.query(NAME, read)
-            self._check_seal(message)
-            body = _read_body(self._open, message.content)
-            recipient = message.envelope.recipients[number - 1]
-            end = _boot_seconds() + limits.QUARANTINE_CLAIM_SECONDS
-            send = partial(self._delivery_of(message), message.envelope, recipient, body, lambda: end - _boot_seconds())
-            self._alone.deliver(ident, number, author, send)
-            return self.show(id).recipients[number - 1]
+        return self._releaser.release_alone(id, number, author, again)
 
     arelease_alone = twin(release_alone)
-
-    def _has_quorum(self) -> bool:
-        try:
-            self._host.query(NAME, lambda tables, now: None, consistency="linearizable", deadline=QUORUM_SECONDS)
-        except Unavailable:
-            return False
-        return True
-
-    def _advising_alone(self, error: Unavailable, id: str, number: str) -> Unavailable:
-        """Return the error of a release that has found no quorum, with the way to do without one."""
-        command = f"raftcluster quarantine release {id} {number} --alone"
-        advice = f"if that cannot wait, an administrator can release it at this host with: {command}"
-        return Unavailable(error.message, subject=error.subject, remedy="; ".join(filter(None, [error.remedy, advice])))
 
     @draws_one_id
     def discard(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bool:
@@ -765,7 +569,7 @@ class Quarantine:
         Returns:
             False if the quarantine did not hold the message.
         """
-        return bool(self._propose(["discard", _ident(id), author, self._host.name], deadline=deadline))
+        return bool(propose(self._host, ["discard", to_ident(id), author, self._host.name], deadline=deadline))
 
     adiscard = twin(discard)
 
@@ -829,12 +633,12 @@ class Quarantine:
         """
         recipients = AddressPattern(recipient, "recipient")
         outcomes: list[ReleaseOutcome] = []
-        for ident in dict.fromkeys([_ident(each).hex() for each in ids]):
+        for ident in dict.fromkeys([to_ident(each).hex() for each in ids]):
             try:
                 states = self.show(ident, consistency="linearizable").recipients
             except RaftclusterError as error:
-                told = self._advising_alone(error, ident, "NUMBER") if isinstance(error, Unavailable) else error
-                outcomes.append(ReleaseOutcome(ident, 0, b"", "failed", str(told)))
+                failure = with_alone_advice(error, ident, "NUMBER") if isinstance(error, Unavailable) else error
+                outcomes.append(ReleaseOutcome(ident, 0, b"", "failed", str(failure)))
                 continue
             waiting = [each for each in states if each.state != "delivered" and recipients.fits(each.address)]
             for each in waiting:
@@ -875,14 +679,14 @@ class Quarantine:
         Raises:
             Rejected: An id is malformed, or a member's version lacks this call (code `feature-missing`).
         """
-        idents = [_ident(each) for each in ids]
+        idents = [to_ident(each) for each in ids]
         if idents:
             self._enable_feature(UPKEEP)
         count = 0
         claimed: list[str] = []
         for start in range(0, len(idents), BATCH_MESSAGES):
             command = ["discard-many", idents[start : start + BATCH_MESSAGES], author, self._host.name, cut(reason)]
-            gone, kept = self._propose(command, deadline=deadline)
+            gone, kept = propose(self._host, command, deadline=deadline)
             count += gone
             claimed += [each.hex() for each in kept]
         return Discarded(count, claimed)
@@ -891,71 +695,15 @@ class Quarantine:
 
     def close(self) -> None:
         """Stop proposing outcomes. `Node.close` calls this, and a second call does nothing."""
-        self._closed.set()
+        self._releaser.close()
 
     def _delivery_of(self, message: HeldMessage) -> Deliver:
-        assert self._deliver is not None
-        return self._deliver if self.delivery_for is None else self.delivery_for(message.content.node)
+        assert self._attachment.deliver is not None
+        return self._attachment.deliver if self.delivery_for is None else self.delivery_for(message.content.node)
 
     def _open_here(self) -> OpenMessage | None:
         """Return the function with which a search reads messages. It must not wait for other hosts."""
-        return self.index.open_message if self.index else self._open
-
-    def _not_attached(self) -> Rejected:
-        return Rejected(
-            "this node has no quarantine: nothing is attached that reads or delivers messages",
-            subject=self._host.name,
-            remedy="use a node that runs with `serve --quarantine`, or whose program has called `quarantine.attach`",
-        )
-
-    def _check_seal(self, message: HeldMessage) -> None:
-        if not message.content.is_sealed(message.seal, self._keys):
-            raise Tampered(
-                "the record's seal does not fit: it is not what was captured, or was sealed with another key",
-                subject=message.content.id.hex(),
-                remedy="attach the key of the node that captured it, else do not trust this node's tables",
-            )
-
-    def _claim(self, command: Sequence[Value], deadline: float) -> int:
-        try:
-            return int(self._propose(command, deadline=deadline)[0])
-        except OutcomeUnknown as error:
-            raise OutcomeUnknown(
-                f"nothing was delivered, but it may be claimed: {error.message}",
-                subject=error.subject,
-                remedy="release it again; if it is claimed, when the claim has ended",
-            ) from error
-
-    def _finish(self, outcome: Sequence[Value], end: float) -> bool:
-        """Propose the outcome until the claim ends. Returns False if another node has delivered too.
-
-        Raises `OutcomeUnknown` if the message was delivered, but that could not be committed.
-        """
-        ident = os.urandom(ID_BYTES)
-        while True:
-            try:
-                return bool(self._propose(["finish", *outcome], id=ident))
-            except (Unavailable, OutcomeUnknown) as error:
-                if not self._closed.wait(RETRY_SECONDS) and _boot_seconds() < end:
-                    continue
-                if outcome[3]:
-                    raise OutcomeUnknown(
-                        f"the mail server has accepted it, but the cluster does not know it: {error.message}",
-                        subject=outcome[0].hex(),
-                        remedy="do not release it again: that would deliver it again",
-                    ) from error
-                return True
-            except (ClaimLost, UnknownMessage) as error:
-                log.warning("the outcome of a release is of no use any more: %s", error)
-                return True
-
-    def _propose(
-        self, command: Sequence[Value], *, id: bytes | None = None, deadline: float = core_limits.CALL_SECONDS
-    ) -> Value:
-        try:
-            return self._host.propose(NAME, [*command], id=id, deadline=deadline)
-        except Rejected as error:
-            raise by_code(error, KINDS) from error
+        return self.index.open_message if self.index else self._attachment.open_message
 
 
 def _to_changes(given: Mapping[str, Value]) -> dict[str, Value]:
@@ -967,92 +715,3 @@ def _to_changes(given: Mapping[str, Value]) -> dict[str, Value]:
         changes["when_full"] = when_full.lower()
     check_changes(changes)
     return changes
-
-
-def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
-    """Raise unless the recipient certainly lacks the message, as far as this node's tables tell.
-
-    A claim counts even after its end, because the quorum may have been lost between the delivery and its report.
-    """
-    if release.state == "claimed":
-        raise Claimed(
-            f"{release.node} has begun a release to recipient {release.number}, whose outcome is not known here",
-            subject=message.content.id.hex(),
-            remedy="look into the mail server's log there; if it has not arrived, release it with --alone --again",
-        )
-    check_claimable(message, release, now)
-
-
-def _read_body(open_message: OpenMessage, content: Content) -> bytes:
-    try:
-        with open_message(content.reference) as file:
-            body = file.read(content.size + 1)
-    except OSError as error:
-        raise DeliveryFailed(
-            f"the product cannot read the message: {error}", subject=content.reference, remedy="see to its store"
-        ) from error
-    if len(body) != content.size or hashlib.sha256(body).digest() != content.digest:
-        raise Tampered("the message is not what was captured", subject=content.reference, remedy="do not trust it")
-    return body
-
-
-def _boot_seconds() -> float:
-    """CLOCK_BOOTTIME: it cannot be set, and runs on while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-def _ident(id: str) -> bytes:
-    try:
-        ident = bytes.fromhex(id)
-    except (TypeError, ValueError):
-        ident = b""
-    if len(ident) != ID_BYTES:
-        raise Rejected(
-            f"{id!r:.80} is no message's id", subject="id", remedy=f"{2 * ID_BYTES} hexadecimal digits, see `list`"
-        )
-    return ident
-
-
-def id_at(milliseconds: int) -> str:
-    """The id that comes before all that `new_id` has made since that time."""
-    return milliseconds.to_bytes(_TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()
-
-
-def cut(text: str) -> str:
-    """The text as far as it fits a `reason` or a `detail`."""
-    return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
-
-
-def _summary(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
-    """None for a message that the search does not find."""
-    content, envelope = message.content, message.envelope
-    recipients = envelope.recipients
-    wanted = (recipient, "" if _has(envelope.sender, address) else address)
-    first = next((each for each in recipients if all(_is_for(each, part) for part in wanted)), None)
-    if first is None or not _has(envelope.sender, sender):
-        return None
-    return MessageSummary(
-        content.id.hex(),
-        message.captured,
-        message.expires,
-        content.node,
-        envelope.sender,
-        first.address,
-        len(recipients),
-        message.delivered,
-        content.size,
-        content.reason,
-    )
-
-
-def _is_for(recipient: Recipient, part: str) -> bool:
-    return _has(recipient.address, part) or _has(original_address(recipient.orcpt), part)
-
-
-def _has(address: bytes, part: str) -> bool:
-    return part.casefold() in address.decode("utf-8", "backslashreplace").casefold()
-
-
-def _recipient_state(recipient: Recipient, release: Release) -> RecipientState:
-    fields = {**release._asdict(), **recipient._asdict()}
-    return RecipientState(**{name: fields[name] for name in RecipientState._fields})

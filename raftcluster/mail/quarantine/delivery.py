@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown
-from raftcluster.mail.quarantine.api import Deliver as Deliver
+from raftcluster.mail.quarantine.attachment import Deliver as Deliver
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import DeliveryFailed

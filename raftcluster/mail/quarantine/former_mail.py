@@ -29,8 +29,8 @@ from raftcluster.extension import NodeContext
 from raftcluster.internal.background import Background
 from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.api import id_at
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import replace_file, sync_directory

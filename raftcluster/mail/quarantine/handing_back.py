@@ -22,7 +22,7 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.limits import KIB
 from raftcluster.mail.postconf import MAPPINGS, Configuration, change_times, read_configuration
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import Deliver
+from raftcluster.mail.quarantine.attachment import Deliver
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import DeliveryFailed

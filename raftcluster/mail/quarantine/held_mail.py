@@ -28,7 +28,7 @@ from raftcluster.internal.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine, cut
+from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine
 from raftcluster.mail.quarantine.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -38,6 +38,7 @@ from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_he
 from raftcluster.mail.quarantine.index import SearchIndex
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage
 from raftcluster.mail.quarantine.only_copies import OnlyCopies
+from raftcluster.mail.quarantine.proposals import cut
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings

@@ -228,7 +228,7 @@ def test_an_altered_message_is_not_released(product: Product, message: bytes) ->
 
 def test_a_release_gives_up_when_the_store_has_hung(product: Product, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = product.capture()
-    monkeypatch.setattr("raftcluster.mail.quarantine.api._boot_seconds", iter([0.0, 121.0]).__next__)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release._boot_seconds", iter([0.0, 121.0]).__next__)
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
         product.quarantine.release(ident, 1)
     monkeypatch.undo()

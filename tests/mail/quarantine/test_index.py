@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.mail.quarantine import index, reading, search, store
-from raftcluster.mail.quarantine.api import id_at
+from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.index import SearchIndex
 from tests.support.held_messages import Shelf
 

@@ -79,7 +79,7 @@ def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch:
         client.quarantine.export("00" * 16)
     with pytest.raises(Rejected, match="no message's id"):
         client.quarantine.export("7")
-    monkeypatch.setattr(host.node.quarantine, "_propose", failing(Unavailable("no quorum")))
+    monkeypatch.setattr("raftcluster.mail.quarantine.api.propose", failing(Unavailable("no quorum")))
     with pytest.raises(Unavailable):
         client.quarantine.export(ident)
     assert acts(host) == []

@@ -12,7 +12,6 @@ from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host
 from raftcluster.mail.greylist.extension import STRANGERS_PASS
-from raftcluster.mail.quarantine import api
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
 from raftcluster.mail.quarantine.remote import CALLS
@@ -91,7 +90,7 @@ def test_the_survivor_releases_once_and_records_that_after_its_own_restart(
     ident = hold(hosts)
     path = hosts.folder / "mx1"
     hosts.fail("mx2")
-    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     quarantine = hosts.node("mx1").quarantine
     with pytest.raises(Unavailable, match=f"raftcluster quarantine release {ident} 1 --alone"):
         quarantine.release(ident, 1, deadline=0.2)
@@ -131,7 +130,7 @@ def test_the_survivor_releases_once_and_records_that_after_its_own_restart(
     assert len(hosts.postfix.taken) == 2
     eventually(lambda: hosts.node("mx1").status()["warnings"] == [], what="nothing is left to record")
 
-    monkeypatch.setattr(api, "QUORUM_SECONDS", 30.0)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 30.0)
     assert quarantine.release_alone(ident, 3).detail == "250 2.0.0 taken"
 
 
@@ -139,7 +138,7 @@ def test_if_both_hosts_release_alone_the_mail_arrives_twice_and_is_counted_so(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = hold(hosts)
-    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     hosts.fail("mx2")
     hosts.node("mx1").quarantine.release_alone(ident, 1, author="ann")
     hosts.fail("mx1")
@@ -163,7 +162,7 @@ def test_a_release_is_recorded_after_the_recovery_that_the_refused_removal_names
 ) -> None:
     ident = hold(hosts)
     path = hosts.folder / "mx1"
-    monkeypatch.setattr(api, "QUORUM_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     hosts.fail("mx2")
     hosts.node("mx1").quarantine.release_alone(ident, 1)
     eventually(lambda: not hosts.node("mx1").mesh.links(), what="the link has ended")

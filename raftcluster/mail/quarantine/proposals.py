@@ -1,0 +1,31 @@
+"""Proposes commands to the quarantine's state machine, and fits texts into them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from raftcluster.codec import Value
+from raftcluster.errors import Rejected
+from raftcluster.internal import limits as core_limits
+from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import by_code
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.machine import (
+    KINDS,
+    NAME,
+)
+
+
+def propose(
+    host: Host, command: Sequence[Value], *, id: bytes | None = None, deadline: float = core_limits.CALL_SECONDS
+) -> Value:
+    """Propose a command and return its result. A rejection is raised as its class in `machine`."""
+    try:
+        return host.propose(NAME, [*command], id=id, deadline=deadline)
+    except Rejected as error:
+        raise by_code(error, KINDS) from error
+
+
+def cut(text: str) -> str:
+    """Return the text as far as it fits a `reason` or a `detail`."""
+    return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")

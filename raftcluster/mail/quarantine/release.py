@@ -1,0 +1,229 @@
+"""The protocol of a release: claim the recipient for a limited time, deliver the message, and commit the outcome.
+
+DESIGN.md says how often a message can arrive, and why it cannot go to another address.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.internal import limits as core_limits
+from raftcluster.internal.arguments import to_count
+from raftcluster.internal.host import Host
+from raftcluster.internal.machine_parts import check_text, milliseconds
+from raftcluster.internal.request_ids import exempt_from_once
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.attachment import Attachment, Deliver
+from raftcluster.mail.quarantine.features import UPKEEP
+from raftcluster.mail.quarantine.ids import to_ident
+from raftcluster.mail.quarantine.machine import (
+    ID_BYTES,
+    NAME,
+    Claimed,
+    ClaimLost,
+    DeliveryFailed,
+    HeldMessage,
+    Release,
+    UnknownMessage,
+    check_claimable,
+    read_message,
+    read_release,
+)
+from raftcluster.mail.quarantine.proposals import cut, propose
+from raftcluster.mail.quarantine.results import RecipientState, recipient_state
+
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.alone import AloneReleases
+
+QUARANTINE_READ_SECONDS: Final = 60.0
+"""A release may take this long to read the message before it claims it. The command line gives up after 120 s."""
+QUORUM_SECONDS: Final = 3.0
+"""`release_alone` waits this long for a quorum, which outlasts an election."""
+RETRY_SECONDS: Final = 0.2
+"""A release pauses this long before it proposes its outcome again."""
+
+log = logging.getLogger("raftcluster.quarantine")
+
+
+class Releaser:
+    """Carries out the releases of one node, each on the thread of its caller."""
+
+    def __init__(
+        self,
+        host: Host,
+        attachment: Attachment,
+        delivery_of: Callable[[HeldMessage], Deliver],
+        enable_feature: Callable[[str], None],
+        alone: AloneReleases | None,
+    ) -> None:
+        self._host = host
+        self._attachment = attachment
+        self._delivery_of = delivery_of
+        self._enable_feature = enable_feature
+        self._alone = alone
+        self._closed = threading.Event()
+
+    def release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
+        """Deliver a message under a claim. `Quarantine.release` describes the arguments and the errors."""
+        with exempt_from_once():
+            return self._release(id, number, author, again, claim, deadline)
+
+    def _release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
+        self._attachment.check_can_deliver()
+        ident = to_ident(id)
+
+        def read(tables: ReadTables, now: int) -> tuple[HeldMessage, Release]:
+            message = read_message(tables, now, ident)
+            last = read_release(tables, message, number)
+            if not (again and last.state == "delivered"):
+                check_claimable(message, last, now)
+            return message, last
+
+        try:
+            message, last = self._host.query(NAME, read, consistency="linearizable", deadline=deadline)
+        except Unavailable as error:
+            raise with_alone_advice(error, id, str(number)) from error
+        self._attachment.check_seal(message)
+        with self._alone.ordinary(ident, number) if self._alone else nullcontext():
+            return self._claim_and_deliver(message, last, author, claim, deadline)
+
+    def _claim_and_deliver(
+        self, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
+    ) -> RecipientState:
+        deliver = self._delivery_of(message)
+        ident = message.content.id
+        number = last.number
+        arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
+        command = ["claim", *arguments]
+        if last.state == "delivered":
+            self._enable_feature(UPKEEP)
+            command = ["claim-again", *arguments, last.token]
+        begin = _boot_seconds()
+        recipient = message.envelope.recipients[number - 1]
+        body = self._attachment.read_body(message.content)
+        if (seconds := _boot_seconds() - begin) > QUARANTINE_READ_SECONDS:
+            text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
+            raise Unavailable(text, subject=ident.hex(), remedy="see to its store, and release it again")
+        end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # No other node can claim it before this time.
+        token = self._claim(command, deadline)
+        try:
+            said = deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
+        except DeliveryFailed as error:
+            self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
+            raise
+        if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
+            log.warning("message %s, recipient %d: delivered here, and by another claim as well", ident.hex(), number)
+        return recipient_state(recipient, self._read_release(ident, number))
+
+    def _claim(self, command: Sequence[Value], deadline: float) -> int:
+        try:
+            return int(propose(self._host, command, deadline=deadline)[0])
+        except OutcomeUnknown as error:
+            raise OutcomeUnknown(
+                f"nothing was delivered, but it may be claimed: {error.message}",
+                subject=error.subject,
+                remedy="release it again; if it is claimed, when the claim has ended",
+            ) from error
+
+    def _finish(self, outcome: Sequence[Value], end: float) -> bool:
+        """Propose the outcome until the claim ends. Returns False if another node has delivered too.
+
+        Raises `OutcomeUnknown` if the message was delivered, but that could not be committed.
+        """
+        ident = os.urandom(ID_BYTES)
+        while True:
+            try:
+                return bool(propose(self._host, ["finish", *outcome], id=ident))
+            except (Unavailable, OutcomeUnknown) as error:
+                if not self._closed.wait(RETRY_SECONDS) and _boot_seconds() < end:
+                    continue
+                if outcome[3]:
+                    raise OutcomeUnknown(
+                        f"the mail server has accepted it, but the cluster does not know it: {error.message}",
+                        subject=outcome[0].hex(),
+                        remedy="do not release it again: that would deliver it again",
+                    ) from error
+                return True
+            except (ClaimLost, UnknownMessage) as error:
+                log.warning("the outcome of a release is of no use any more: %s", error)
+                return True
+
+    def release_alone(self, id: str, number: int, author: str, again: bool) -> RecipientState:
+        """Deliver a message with or without a quorum, as `Quarantine.release_alone` describes it."""
+        self._attachment.check_can_deliver()
+        if self._alone is None:
+            raise self._attachment.missing()
+        ident = to_ident(id)
+        number = to_count(number, "number")
+        check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
+        if self._has_quorum():
+            return self.release(id, number, author, again, limits.QUARANTINE_CLAIM_SECONDS, core_limits.CALL_SECONDS)
+
+        def read(tables: ReadTables, now: int) -> HeldMessage:
+            message = read_message(tables, now, ident)
+            last = read_release(tables, message, number)
+            if not again:
+                _check_unreleased(message, last, now)
+            return message
+
+        with self._alone.exclusive(ident, number, again=again):
+            message = self._host.query(NAME, read)
+            self._attachment.check_seal(message)
+            body = self._attachment.read_body(message.content)
+            recipient = message.envelope.recipients[number - 1]
+            end = _boot_seconds() + limits.QUARANTINE_CLAIM_SECONDS
+            send = partial(self._delivery_of(message), message.envelope, recipient, body, lambda: end - _boot_seconds())
+            self._alone.deliver(ident, number, author, send)
+            return recipient_state(recipient, self._alone.with_notes(ident, self._read_release(ident, number)))
+
+    def _has_quorum(self) -> bool:
+        try:
+            self._host.query(NAME, lambda tables, now: None, consistency="linearizable", deadline=QUORUM_SECONDS)
+        except Unavailable:
+            return False
+        return True
+
+    def _read_release(self, ident: bytes, number: int) -> Release:
+        return self._host.query(
+            NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), number)
+        )
+
+    def close(self) -> None:
+        """Stop repeating the proposals of outcomes."""
+        self._closed.set()
+
+
+def with_alone_advice(error: Unavailable, id: str, number: str) -> Unavailable:
+    """Return the error of a release that has found no quorum, with the way to do without one."""
+    command = f"raftcluster quarantine release {id} {number} --alone"
+    advice = f"if that cannot wait, an administrator can release it at this host with: {command}"
+    return Unavailable(error.message, subject=error.subject, remedy="; ".join(filter(None, [error.remedy, advice])))
+
+
+def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
+    """Raise unless the recipient certainly lacks the message, as far as this node's tables tell.
+
+    A claim counts even after its end, because the quorum may have been lost between the delivery and its report.
+    """
+    if release.state == "claimed":
+        raise Claimed(
+            f"{release.node} has begun a release to recipient {release.number}, whose outcome is not known here",
+            subject=message.content.id.hex(),
+            remedy="look into the mail server's log there; if it has not arrived, release it with --alone --again",
+        )
+    check_claimable(message, release, now)
+
+
+def _boot_seconds() -> float:
+    """Read CLOCK_BOOTTIME, which cannot be set, and runs on while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -1,0 +1,120 @@
+"""What the calls of `node.quarantine` return, and how that is made from the cluster's records."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from raftcluster.mail.quarantine.envelope import Recipient
+from raftcluster.mail.quarantine.machine import (
+    HeldMessage,
+    Release,
+)
+from raftcluster.mail.quarantine.matching import original_address
+
+
+class MessageSummary(NamedTuple):
+    """A message in a list. Times are cluster time in milliseconds."""
+
+    id: str
+    captured: int
+    expires: int
+    node: str
+    sender: bytes
+    first: bytes
+    """The first recipient's address; in a search, of the first one that was found."""
+    recipients: int
+    delivered: int
+    """The number of recipients that have it."""
+    size: int
+    reason: str
+
+
+class Listing(NamedTuple):
+    """A page of the list, in the order of capture."""
+
+    messages: list[MessageSummary]
+    next: str
+    """The id after which the next page begins; empty at the end."""
+
+
+class RecipientState(NamedTuple):
+    """A recipient as captured, and the release to it: see `Release`."""
+
+    number: int
+    address: bytes
+    orcpt: str
+    notify: str
+    state: str
+    node: str
+    author: str
+    since: int
+    until: int
+    claims: int
+    deliveries: int
+    detail: str
+
+
+class Details(NamedTuple):
+    """Everything about one message. Times are cluster time in milliseconds."""
+
+    id: str
+    captured: int
+    expires: int
+    node: str
+    sender: bytes
+    ret: str
+    envid: str
+    smtputf8: bool
+    size: int
+    digest: bytes
+    reference: str
+    reason: str
+    intact: bool | None
+    """True when the seal fits; None where no key is attached."""
+    recipients: list[RecipientState]
+
+
+class Discarded(NamedTuple):
+    """The outcome of `Quarantine.discard_many`."""
+
+    messages: int
+    """The number of messages that were discarded."""
+    claimed: list[str]
+    """The ids of the messages that stay, because they are being released."""
+
+
+def summarize(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
+    """Return a message as a list shows it, or None if its addresses do not contain the given texts."""
+    content = message.content
+    envelope = message.envelope
+    recipients = envelope.recipients
+    wanted = (recipient, "" if _has(envelope.sender, address) else address)
+    first = next((each for each in recipients if all(_is_for(each, part) for part in wanted)), None)
+    if first is None or not _has(envelope.sender, sender):
+        return None
+    return MessageSummary(
+        content.id.hex(),
+        message.captured,
+        message.expires,
+        content.node,
+        envelope.sender,
+        first.address,
+        len(recipients),
+        message.delivered,
+        content.size,
+        content.reason,
+    )
+
+
+def _is_for(recipient: Recipient, part: str) -> bool:
+    return _has(recipient.address, part) or _has(original_address(recipient.orcpt), part)
+
+
+def _has(address: bytes, part: str) -> bool:
+    return part.casefold() in address.decode("utf-8", "backslashreplace").casefold()
+
+
+def recipient_state(recipient: Recipient, release: Release) -> RecipientState:
+    """Return a recipient of the envelope together with the state of the release to it."""
+    fields = {**release._asdict(), **recipient._asdict()}
+    return RecipientState(**{name: fields[name] for name in RecipientState._fields})
