@@ -3,7 +3,7 @@
 Begin with `search`, which finds and checks hosts, and with `deployment`, which installs and upgrades the program on
 them. `discovery` asks cluster software and DNS for hosts, `remote` runs commands through ssh, and `preflight` checks
 hosts before an installation. `installation` has the steps of an installation, and `firewall` admits only members to a
-node's port.
+node's port. The shell scripts are files in `scripts/`, which `script_files` reads.
 
 - Discovery proposes hosts. A host joins with a token of the cluster, and in no other way.
 - Only `installation` changes other hosts. Each of its steps can be interrupted and repeated.

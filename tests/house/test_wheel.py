@@ -101,7 +101,7 @@ def test_the_wheel_holds_exactly_what_is_tracked(wheel: Path) -> None:
         str(path if path.parts[0] == "raftcluster" else Path("raftcluster") / path)
         for path in checkout.files()
         if path.parts[0] in checkout.LIBRARY
-        and path.suffix in (".py", ".pyi", ".toml", ".typed", ".html", ".css", ".js", ".svg", ".yml")
+        and path.suffix in (".py", ".pyi", ".toml", ".typed", ".html", ".css", ".js", ".sh", ".svg", ".yml")
     }
     names = zipfile.ZipFile(wheel).namelist()
     assert {name for name in names if ".dist-info/" not in name} == {

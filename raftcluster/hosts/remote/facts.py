@@ -22,6 +22,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.firewall import iptables
 from raftcluster.hosts.remote.shell import SECONDS, Shell
+from raftcluster.hosts.script_files import read_script
 
 STANDALONE: Final = "standalone"
 UNREADABLE: Final = "unreadable"
@@ -38,89 +39,10 @@ wheels = [each for folder in folders for each in sorted(glob.glob(folder + "/pip
 
 Distributions keep these wheels in folders of their own.
 """
-_BEGIN: Final = r"""
-PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH:/usr/local/bin
-LC_ALL=C; export PATH LC_ALL
-tell() { echo "= $1"; sed 's/^/	/'; echo; }
-echo "= hello"; echo "	raftcluster-probe 1"
-date +%s.%N | tell now
-as_root=
-if [ "$(id -u)" != 0 ]; then
-    if command -v sudo >/dev/null; then
-        if sudo -n true 2>/dev/null; then as_root='sudo -n'; echo free | tell sudo; else echo password | tell sudo; fi
-    fi
-fi
-"""
-_HOST: Final = (
-    r"""
-id -un 2>/dev/null | tell user
-id -u | tell uid
-uname -n | tell host
-cat /etc/machine-id 2>/dev/null | tell machine
-cat /proc/sys/kernel/random/boot_id 2>/dev/null | tell boot
-cat /etc/os-release 2>/dev/null | tell os
-[ -d /run/systemd/system ] && echo yes | tell systemd
-for each in apt-get dnf zypper pacman apk chronyc timedatectl nft; do
-    command -v $each >/dev/null && echo $each
-done | tell commands
-(
-    PATH=/usr/sbin:/usr/bin:/sbin:/bin
-    for each in useradd tar find; do command -v $each >/dev/null || echo $each; done
-    # Those of BusyBox lack options that the installation uses, and --version as well.
-    for each in sha256sum flock setsid; do $each --version >/dev/null 2>/dev/null </dev/null || echo $each; done
-    [ -d /run/systemd/system ] || setpriv --help 2>/dev/null | grep -q pdeathsig || echo setpriv
-) | tell lacks
-for each in python3 python3.14 python3.13 python3.12 python3.11; do
-    found=$(command -v $each) || continue
-    "$found" -c "$PIP_WHEELS"'import sys
-lacks = []
-for name in "venv", "ensurepip":
-    try:
-        __import__(name)
-    except ImportError:
-        lacks.append("no-" + name)
-if not lacks and not wheels:
-    lacks.append("no-pip")
-print(sys.executable, "%d.%d.%d" % sys.version_info[:3], " ".join(lacks))
-sys.exit(bool(lacks) or sys.version_info < (3, 11))' 2>/dev/null && break
-done | tell pythons
-place=$DIR
-while [ ! -d "$place" ] && [ "$place" != / ]; do place=$(dirname "$place"); done
-echo "$place" | tell place
-df -Pk "$place" 2>/dev/null | tail -n 1 | tell disk
-stat -f -c %T "$place" 2>/dev/null | tell filesystem
-awk -v place="$place" '{ n = length($2); m = ($2 == "/") ? "/" : $2 "/"
-    if (index(place "/", m) == 1 && n >= best) { best = n; found = $4 } } END { print found }' """
-    r"""/proc/mounts 2>/dev/null | tell mount
-$as_root cat "$DIR/node.json" 2>/dev/null | tell node
-if $as_root test -e "$DIR/VERSION" 2>/dev/null; then echo yes
-elif [ -e "$DIR" ] && [ "$(id -u)" != 0 ] && [ -z "$as_root" ]; then echo unknown; fi | tell directory
-for each in /opt/raftcluster/bin/raftcluster "$(command -v raftcluster)"; do
-    [ -x "$each" ] && "$each" --version 2>/dev/null && break
-done | tell version
-if command -v nft >/dev/null; then $as_root nft -j -t list ruleset 2>/dev/null | tell nft; fi
-for each in iptables-nft-save ip6tables-nft-save; do
-    if command -v $each >/dev/null; then $as_root $each 2>/dev/null | tell $each; fi
-done
-"""
-)
-_REALM: Final = r"""
-command -v realm >/dev/null && realm list 2>/dev/null | tell realmd
-keytab=/etc/krb5.keytab
-if $as_root test -s $keytab 2>/dev/null; then
-    sized=$($as_root od -An -tu1 -j8 -N2 $keytab 2>/dev/null | awk '{ print $1 * 256 + $2 }')
-    kind=$($as_root od -An -tx1 -N3 $keytab 2>/dev/null | tr -d ' ')
-    if [ "$kind" = 050200 ] && [ "${sized:-0}" -gt 0 ] && [ "$sized" -lt 256 ]; then
-        $as_root dd if=$keytab bs=1 skip=10 count="$sized" 2>/dev/null | tell keytab
-    else
-        echo unreadable | tell keytab
-    fi
-elif [ -e $keytab ]; then
-    echo unreadable | tell keytab
-fi
-echo "= end"
-"""
-SCRIPT: Final = f"PIP_WHEELS={shlex.quote(PIP_WHEELS)}" + _BEGIN + _HOST + _REALM
+_BEGIN: Final = read_script("facts_head.sh")
+_HOST: Final = read_script("facts_host.sh")
+_REALM: Final = read_script("facts_realm.sh")
+SCRIPT: Final = f"PIP_WHEELS={shlex.quote(PIP_WHEELS)}\n" + _BEGIN + _HOST + _REALM
 _PYTHON: Final = re.compile(r"^(\S+) (\d{1,4})\.(\d{1,4})\.(\d{1,4})((?: no-\w+)*)\s*$")
 
 

@@ -15,24 +15,9 @@ from typing import Final, Self
 
 from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, Shell
+from raftcluster.hosts.script_files import read_script
 
-_ASKPASS: Final = """#!/bin/sh
-case $1 in
-*[Pp]assword*) ;;
-*) exit 1 ;;
-esac
-exec 9<"$0" # a lock, so that concurrent readers get a whole line each
-flock 9
-until IFS= read -r answer <{pipe}; do # it is empty if it was opened while the writer before closed it
-    [ -p {pipe} ] || exit 1
-done
-printf '%s\\n' "$answer"
-"""
-_ACCESS: Final = """
-[ "$(id -u)" != 0 ] || { echo root; exit 0; }
-command -v sudo >/dev/null || { echo none; exit 0; }
-if sudo -n true 2>/dev/null; then echo free; else echo password; fi
-"""
+_ACCESS: Final = read_script("root_access.sh")
 
 
 class Askpass:
@@ -55,7 +40,7 @@ class Askpass:
 
     def __enter__(self) -> Self:
         os.mkfifo(self._pipe, 0o600)
-        self.path.write_text(_ASKPASS.format(pipe=shlex.quote(str(self._pipe))))
+        self.path.write_text(read_script("askpass.sh", PIPE=shlex.quote(str(self._pipe))))
         self.path.chmod(0o700)
         self._writer.start()
         return self

@@ -1,0 +1,13 @@
+#!/bin/sh
+# Answer ssh's prompt for a password with a line from a named pipe, and refuse every other prompt.
+
+case $1 in
+*[Pp]assword*) ;;
+*) exit 1 ;;
+esac
+exec 9<"$0" # a lock, so that concurrent readers get a whole line each
+flock 9
+until IFS= read -r answer <@PIPE@; do # it is empty if it was opened while the writer before closed it
+    [ -p @PIPE@ ] || exit 1
+done
+printf '%s\n' "$answer"

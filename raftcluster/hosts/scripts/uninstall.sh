@@ -1,0 +1,69 @@
+#!/bin/sh
+# This script is installed as PREFIX/uninstall.
+#
+# The path in $marker is used as a pattern, as the other paths beside it are.
+# shellcheck disable=SC2254
+
+@OURS@
+# Takes away what raftcluster push has put on this host; what was there before stays. With `destroyed`: only when the node's end
+# has asked for it. May be repeated; what was cut off is finished by the next.
+set -eu
+PATH=/usr/sbin:/usr/bin:/sbin:/bin
+marker=@DIRECTORY@/DESTROYED
+if [ "${1-}" = destroyed ]; then
+    [ -f $marker ] && [ ! -L $marker ] && grep -qF '"software": "@PREFIX@"' $marker || exit 0
+    for each in @DIRECTORY@/* @DIRECTORY@/.[!.]*; do
+        case ${each##*/} in @SYSTEM_NAMES@) continue ;; esac
+        case $each in $marker | @DIRECTORY@/destroyed | "@DIRECTORY@/*" | "@DIRECTORY@/.[!.]*") ;; *) exit 0 ;; esac
+    done
+fi
+if [ -e @DIRECTORY@/node.json ]; then
+    echo "a node is in @DIRECTORY@: destroy the cluster or remove the member, then delete that directory" >&2
+    exit 4
+fi
+if [ ! -f @PREFIX@/before ]; then
+    rmdir @PREFIX@ 2>/dev/null || : # nothing else is left
+    exit 0
+fi
+exec 9>@PREFIX@/lock
+flock -w 300 9
+made() { grep -qx "$1" @PREFIX@/before; }
+if [ -d /run/systemd/system ] && made unit && [ "${1-}" != destroyed ]; then
+    systemctl stop raftcluster.service || : # with `destroyed` it is the unit's own end
+fi
+# Before anything else: a push that finds what is left of this does all of it again.
+rm -f @PREFIX@/arranged @PREFIX@/releases/*/installed @PREFIX@/releases/*/SHA256SUMS
+if made options; then rm -f @OPTIONS@; fi
+if made command; then rm -f @COMMAND@; fi
+rm -rf @PREFIX@/releases @PREFIX@/current @PREFIX@/bin @PREFIX@/current.new @PREFIX@/said.* @PREFIX@/*.new
+if [ -d @DIRECTORY@ ]; then
+    was=$(sed -n 's/^was //p' @PREFIX@/before)
+    [ -n "$was" ] || was='root:root 700'
+    chown -R "${was%% *}" @DIRECTORY@
+    chmod "${was#* }" @DIRECTORY@
+fi
+# Before its user, without whom it would be started again and again; from here on systemd does not go on by itself.
+if made unit; then
+    if [ -d /run/systemd/system ]; then systemctl disable --quiet raftcluster.service || :; fi
+    rm -f @UNIT@
+    if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+fi
+rm -rf @MARKS@
+if made unit || made user; then
+@KEEP_FILES@
+fi
+if made user && id -u @USER@ >/dev/null 2>&1; then
+    userdel @USER@ >/dev/null 2>&1 || { echo "the user @USER@ cannot be removed: do processes run as it?" >&2; exit 1; }
+fi
+if made directory && [ -d @DIRECTORY@ ]; then
+    find @DIRECTORY@ -mindepth 1 -maxdepth 1 ! -name destroyed ! -name DESTROYED -exec rm -rf {} +
+    rm -f $marker
+    rmdir @DIRECTORY@ 2>/dev/null || : # the archive stays
+fi
+rm -f $marker
+if made log; then rm -f @LOG@; fi
+folders=$(sed -n 's/^folder //p' @PREFIX@/before)
+cd /
+rm -f @PREFIX@/directory @PREFIX@/supervise @PREFIX@/uninstall @PREFIX@/lock @PREFIX@/before
+rmdir @PREFIX@ 2>/dev/null || :
+for each in $folders; do rmdir "$each" 2>/dev/null || :; done

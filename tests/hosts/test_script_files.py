@@ -1,0 +1,34 @@
+"""The shell scripts become complete programs when their files are read and filled in."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from raftcluster.hosts.installation import scripts
+from raftcluster.hosts.installation.paths import HostPaths
+from raftcluster.hosts.script_files import read_script
+
+
+@pytest.mark.parametrize("step", ["LOOK", "COPY", "INSTALL", "ARRANGE", "SWITCH", "ENTER", "START", "STATUS"])
+def test_a_step_is_valid_and_needs_no_other_file(step: str) -> None:
+    script = scripts.HEAD + getattr(scripts, step)
+    subprocess.run(["sh", "-n"], input=script, text=True, check=True)
+    assert "\n. ./" not in script
+
+
+@pytest.mark.parametrize("name", ["supervise", "uninstall"])
+def test_an_installed_script_names_its_interpreter_and_its_origin(name: str) -> None:
+    script = HostPaths().files()[name]
+    subprocess.run(["sh", "-n"], input=script, text=True, check=True)
+    assert script.startswith("#!/bin/sh\n# Written by raftcluster push")
+
+
+def test_a_placeholder_without_a_value_is_an_error() -> None:
+    with pytest.raises(KeyError, match="PIPE"):
+        read_script("askpass.sh")
+
+
+def test_a_value_is_inserted_as_it_is() -> None:
+    assert r"[ -p /run/@USER@\1 ]" in read_script("askpass.sh", PIPE=r"/run/@USER@\1")
