@@ -16,8 +16,8 @@ from raftcluster.cli import quarantine_upkeep as upkeep
 from raftcluster.cli.common import Commands, Duration, Since, author, control
 from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
 from raftcluster.errors import OutcomeUnknown, Rejected
-
-"""An id is this long, which tells it from the number of a recipient."""
+from raftcluster.mail.quarantine.intactness import is_intact
+from raftcluster.mail.quarantine.upkeep import ID_DIGITS
 
 
 @click.group(cls=Commands)
@@ -66,10 +66,7 @@ def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
         return found
     if copies is None:
         return found
-    intact = found["intact"]
-    if intact is not False and not {"intact", "unchecked"} & {*copies.values()}:
-        intact = None if "no answer" in copies.values() else False
-    return {**found, "intact": intact, "copies": copies}
+    return {**found, "intact": is_intact(found["intact"], copies), "copies": copies}
 
 
 def _show_message(found: dict[str, Any]) -> None:
@@ -134,7 +131,7 @@ def release(
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
-    if id is not None and len(number) == 1 and len(number[0]) < upkeep.ID_DIGITS:
+    if id is not None and len(number) == 1 and len(number[0]) < ID_DIGITS:
         _release_one(id, click.INT(number[0]), claim, again, alone)
     elif alone:
         raise click.UsageError("--alone is for one recipient of one message: give ID and NUMBER.")

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
-import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import click
 
@@ -26,11 +24,7 @@ from raftcluster.cli.common import (
     reason_option,
 )
 from raftcluster.errors import OutcomeUnknown, Rejected
-
-ID_DIGITS: Final = 32
-_ID: Final = re.compile(rf"[0-9a-fA-F]{{{ID_DIGITS}}}")
-_DISCARD_STEP: Final = 2_000
-"""One call discards this many messages, so that it ends in time."""
+from raftcluster.mail.quarantine import upkeep
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 selection_options = options(
@@ -84,13 +78,9 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
 
 def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: bool) -> None:
     quarantine = control().quarantine
-    if future["retention"] < present["retention"]:
-        cutoff = 1000 * (time.time() - future["retention"])
-        oldest = next(pages(partial(quarantine.list, limit=1), "messages"), None)
-        if oldest is not None and oldest["captured"] < cutoff:
-            _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
-    surplus = quarantine.usage()["messages"] - future["messages"]
-    if future["when_full"] == "evict" and surplus > 0 and future != present:
+    if (cutoff := upkeep.expiry_cutoff(quarantine, present, future)) is not None:
+        _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
+    if surplus := upkeep.messages_to_evict(quarantine, present, future):
         _confirm(f"let the oldest {_messages(surplus)} give way as new mail arrives", yes)
 
 
@@ -114,21 +104,15 @@ def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, A
 
 def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
     """Discard these messages, or those that the terms select, after confirmation."""
-    _check_ids(ids)
+    upkeep.check_ids(ids)
     quarantine = control().quarantine
-    found = _select(terms)
-    ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if not each["others"]]
-    shared = sum(1 for each in found if each["others"])
+    ids, left_out = upkeep.plan_discard(ids, _select(terms))
+    shared = len(left_out)
     if shared:
         progress(f"left out, because other recipients would lose them too: {_messages(shared)}")
     if ids:
         _confirm(f"discard {_messages(len(ids))} for good", yes)
-    discarded = 0
-    claimed: list[str] = []
-    for start in range(0, len(ids), _DISCARD_STEP):
-        done = quarantine.discard_many(ids[start : start + _DISCARD_STEP], author=author(), reason=_describe(terms))
-        discarded += done["messages"]
-        claimed += done["claimed"]
+    discarded, claimed = upkeep.discard_in_steps(quarantine, ids, author=author(), reason=_describe(terms))
     if claimed:
         progress(f"left out, because they are being released: {', '.join(claimed)}")
     output.result({"discarded": discarded, "claimed": claimed, "shared": shared}, f"discarded {_messages(discarded)}")
@@ -136,12 +120,10 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
 
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
     """Release these messages, or those that the terms select, after confirmation. A failure sets the exit code."""
-    _check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
+    upkeep.check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
     quarantine = control().quarantine
     selected = _select(terms)
-    found = [each for each in reversed(selected) if each["waiting"]]
-    infected = {each["id"] for each in found if each["malware"] and not malware}
-    ids = list(dict.fromkeys(ids)) or [each["id"] for each in found if each["id"] not in infected]
+    ids, infected = upkeep.plan_release(ids, selected, malware=malware)
     if infected:
         progress(f"left out as malware, which --malware releases: {_messages(len(infected))}")
     recipient = terms.get("recipient", "")
@@ -157,7 +139,7 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
         progress("no recipient is waiting for this mail; `release ID NUMBER --again` repeats a release")
     counts = Counter(each["outcome"] for each in outcomes)
     summary = f"handed to Postfix: {counts['delivered']}, failed: {counts['failed']}, unknown: {counts['unknown']}"
-    output.result({"outcomes": outcomes, "malware": sorted(infected)}, summary)
+    output.result({"outcomes": outcomes, "malware": infected}, summary)
     if counts["unknown"] or counts["failed"]:
         click.get_current_context().exit(OutcomeUnknown.exit_code if counts["unknown"] else Rejected.exit_code)
 
@@ -166,17 +148,6 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
     words = {"delivered": "handed to Postfix", "malware": "left out without --malware"}
     what = words.get(outcome["outcome"], outcome["outcome"])
     return f"{outcome['id']} {outcome['address'] or '-'} {what}: {outcome['detail']}"
-
-
-def _check_ids(ids: Sequence[str], advice: str = "") -> None:
-    """Refuse a malformed id before anything is done. The node gets the ids in steps, and would notice it too late."""
-    for each in ids:
-        if not _ID.fullmatch(each):
-            raise Rejected(
-                f"{each!r:.80} is no message's id, so nothing was done",
-                subject="id",
-                remedy=f"{ID_DIGITS} hexadecimal digits, see `list`{advice}",
-            )
 
 
 def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:

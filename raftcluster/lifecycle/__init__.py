@@ -3,7 +3,7 @@
 Begin with `bootstrap`, which creates the data directory of a node. `backup` creates a cluster from a file or from a
 survivor. `destruction` plans the end of a cluster on a running node, and completes it when the node has stopped.
 `program` chooses a node's extensions, and `machine_set` its state machines. `forming` chooses between `init` and `join`
-for hosts that all have the same settings.
+for hosts that all have the same settings. `teardown_watch` waits in another process for the end of a node.
 
 Each operation can be interrupted at any point. It stores its decision first, and is completed by calling it again or by
 the next start of the node.

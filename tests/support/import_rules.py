@@ -88,17 +88,20 @@ CLI_IMPORTS = (
     "raftcluster.internal.arguments",
     "raftcluster.internal.limits",
     "raftcluster.internal.progress",
-    "raftcluster.internal.volumes",
     "raftcluster.lifecycle.stopped_host",
+    "raftcluster.lifecycle.teardown_watch",
     "raftcluster.mail.files.limits",
     "raftcluster.mail.postfix.api",
     "raftcluster.mail.postfix.examination",
+    "raftcluster.mail.quarantine.intactness",
+    "raftcluster.mail.quarantine.upkeep",
     "raftcluster.mail.text",
 )
 """The command line uses the public API only, the limits of what it reads, and the escaping of what mail says.
 
 It also asks the library why a node does not run, and knows the types of a client's results and errors. About Postfix
-it prints more than the public calls return.
+it prints more than the public calls return. The library follows a teardown for it, and decides which held mail an
+act on many messages takes, and whether a message is intact.
 """
 
 STATE_MACHINES = {

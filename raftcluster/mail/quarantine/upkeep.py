@@ -1,0 +1,91 @@
+"""The rules for acts on many held messages: which ones an act takes, and what a change of the settings would remove.
+
+They run in the client, so that it can ask its user between the plan and the act, whichever release the node runs.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from raftcluster.errors import Rejected
+from raftcluster.mail.quarantine.machine import ID_BYTES
+from raftcluster.mail.quarantine.remote import RemoteQuarantine
+from raftcluster.mail.quarantine.results import Discarded
+
+ID_DIGITS: Final = 2 * ID_BYTES
+"""The id of a message has this many hexadecimal digits."""
+_ID: Final = re.compile(rf"[0-9a-fA-F]{{{ID_DIGITS}}}")
+_DISCARD_STEP: Final = 2_000
+"""One call discards this many messages, so that it ends in time."""
+
+
+class Plan(NamedTuple):
+    """The ids of the messages that an act takes, and of the selected ones that it leaves out to prevent harm."""
+
+    ids: list[str]
+    left_out: list[str]
+
+
+def check_ids(ids: Sequence[str], advice: str = "") -> None:
+    """Refuse a malformed id before anything is done. The node gets the ids in steps, and would notice it too late."""
+    for each in ids:
+        if not _ID.fullmatch(each):
+            raise Rejected(
+                f"{each!r:.80} is no message's id, so nothing was done",
+                subject="id",
+                remedy=f"{ID_DIGITS} hexadecimal digits, see `list`{advice}",
+            )
+
+
+def plan_discard(ids: Sequence[str], selected: Sequence[Mapping[str, Any]]) -> Plan:
+    """Plan to discard the messages with these ids, or else those that `Quarantine.select` has found.
+
+    A selected message is left out if a recipient outside the selection would lose it too.
+    """
+    taken = [each["id"] for each in selected if not each["others"]]
+    shared = [each["id"] for each in selected if each["others"]]
+    return Plan(list(dict.fromkeys(ids)) or taken, shared)
+
+
+def plan_release(ids: Sequence[str], selected: Sequence[Mapping[str, Any]], *, malware: bool) -> Plan:
+    """Plan to release the messages with these ids, or else the selected ones for which a recipient is waiting.
+
+    Selected messages are taken oldest first. Those that a filter calls malware are left out unless `malware` is true.
+    """
+    waiting = [each for each in reversed(selected) if each["waiting"]]
+    infected = {each["id"] for each in waiting if each["malware"] and not malware}
+    taken = [each["id"] for each in waiting if each["id"] not in infected]
+    return Plan(list(dict.fromkeys(ids)) or taken, sorted(infected))
+
+
+def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author: str, reason: str) -> Discarded:
+    """Discard any number of messages, with calls that each end in time."""
+    discarded = 0
+    claimed: list[str] = []
+    for start in range(0, len(ids), _DISCARD_STEP):
+        done = quarantine.discard_many(ids[start : start + _DISCARD_STEP], author=author, reason=reason)
+        discarded += done["messages"]
+        claimed += done["claimed"]
+    return Discarded(discarded, claimed)
+
+
+def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
+    """Return the time in milliseconds before which the future settings remove all mail, or None if none is that old."""
+    if future["retention"] >= present["retention"]:
+        return None
+    cutoff: float = 1000 * (time.time() - future["retention"])
+    page = quarantine.list(limit=1)
+    while not page["messages"] and page["next"]:
+        page = quarantine.list(page["next"], limit=1)
+    return cutoff if any(each["captured"] < cutoff for each in page["messages"]) else None
+
+
+def messages_to_evict(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> int:
+    """Return how many held messages are above the limit of changed settings, and would therefore be evicted."""
+    if future["when_full"] != "evict" or future == present:
+        return 0
+    surplus: int = quarantine.usage()["messages"] - future["messages"]
+    return max(0, surplus)
