@@ -28,7 +28,7 @@ from raftcluster.mail.quarantine.extension import FOLDER
 from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content
-from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.support.helpers import free_ports
 
 BATCH: Final = 500

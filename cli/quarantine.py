@@ -16,7 +16,7 @@ from raftcluster.cli import quarantine_upkeep as upkeep
 from raftcluster.cli.common import Commands, Duration, Since, author, control
 from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
 from raftcluster.errors import OutcomeUnknown, Rejected
-from raftcluster.mail.quarantine.intactness import is_intact
+from raftcluster.mail.quarantine.copies.intactness import is_intact
 from raftcluster.mail.quarantine.upkeep import ID_DIGITS
 
 

@@ -88,7 +88,7 @@ _MOVED: Final = {
     "mail.policy.server": "POLICY_IDLE_SECONDS",
     "mail.quarantine.api": "QUARANTINE_SECONDS QUARANTINE_PAGE QUARANTINE_PAGE_BYTES",
     "mail.quarantine.release": "QUARANTINE_READ_SECONDS",
-    "mail.quarantine.copies": "QUARANTINE_RETRY_SECONDS QUARANTINE_SURVEY_SECONDS",
+    "mail.quarantine.copies.copies": "QUARANTINE_RETRY_SECONDS QUARANTINE_SURVEY_SECONDS",
     "mail.quarantine.delivery": "QUARANTINE_REPLY_SECONDS",
     "mail.quarantine.envelope": "QUARANTINE_ADDRESS_BYTES QUARANTINE_ORCPT QUARANTINE_ENVID",
     "mail.quarantine.extension": "QUARANTINE_STREAMS",
@@ -103,7 +103,7 @@ _MOVED: Final = {
         "QUARANTINE_REFERENCE_BYTES QUARANTINE_MAX_SECONDS QUARANTINE_KEY_BYTES QUARANTINE_CLAIM_MAX_SECONDS"
     ),
     "mail.quarantine.store": "QUARANTINE_RESERVE_BYTES",
-    "mail.quarantine.sweeper": "QUARANTINE_ORPHAN_SECONDS",
+    "mail.quarantine.copies.sweeper": "QUARANTINE_ORPHAN_SECONDS",
     "mail.report.extension": "WEB_REPORT_SECONDS",
     "mail.report.figures": "REPORT_CLIENTS",
     "mail.report.waits": "REPORT_WAITS REPORT_ORIGINS",

@@ -87,7 +87,7 @@ class ListingDict(TypedDict):
 
 
 class FoundMessageDict(TypedDict):
-    """The fields of `mail.quarantine.search.FoundMessage`."""
+    """The fields of `mail.quarantine.search.search.FoundMessage`."""
 
     id: str
     captured: int
@@ -107,7 +107,7 @@ class FoundMessageDict(TypedDict):
 
 
 class SearchPageDict(TypedDict):
-    """The fields of `mail.quarantine.search.SearchPage`."""
+    """The fields of `mail.quarantine.search.search.SearchPage`."""
 
     messages: list[FoundMessageDict]
     next: str
@@ -152,7 +152,7 @@ class MessageDetailsDict(TypedDict):
 
 
 class SelectedMessageDict(TypedDict):
-    """The fields of `mail.quarantine.selection.SelectedMessage`."""
+    """The fields of `mail.quarantine.search.selection.SelectedMessage`."""
 
     id: str
     waiting: int
@@ -161,14 +161,14 @@ class SelectedMessageDict(TypedDict):
 
 
 class SelectionPageDict(TypedDict):
-    """The fields of `mail.quarantine.selection.SelectionPage`."""
+    """The fields of `mail.quarantine.search.selection.SelectionPage`."""
 
     messages: list[SelectedMessageDict]
     next: str
 
 
 class ReleaseOutcomeDict(TypedDict):
-    """The fields of `mail.quarantine.selection.ReleaseOutcome`."""
+    """The fields of `mail.quarantine.search.selection.ReleaseOutcome`."""
 
     id: str
     number: int
@@ -220,7 +220,7 @@ class HostResultDict(TypedDict):
 
 
 class CensusPageDict(TypedDict):
-    """The fields of `mail.quarantine.census.CensusPage`."""
+    """The fields of `mail.quarantine.copies.census.CensusPage`."""
 
     messages: int
     single: list[str]

@@ -13,8 +13,8 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, Rejected, Unavailable, backup
-from raftcluster.mail.quarantine import census
-from raftcluster.mail.quarantine.copies import Copies
+from raftcluster.mail.quarantine.copies import census
+from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.membership.recovery_statement import RecoveryInquiry
 from tests.mail.quarantine.test_backup import HOLDING, file_of, hold, message
 from tests.support.clusters import Cluster

@@ -38,7 +38,7 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.machine import selection
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog import cluster_logs
-from raftcluster.mail.quarantine import copies
+from raftcluster.mail.quarantine.copies import copies
 from raftcluster.membership import machine as cluster
 from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory

@@ -14,7 +14,7 @@ import raftcluster
 from raftcluster import Node, NodeHealth, Rejected, Service, Unavailable, testing
 from raftcluster.consensus import messages
 from raftcluster.internal import limits
-from raftcluster.mail.quarantine import copies
+from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.membership import decisions
 from raftcluster.node import planned_stop

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import QuarantineMachine
-from raftcluster.mail.quarantine.search import SearchPage
+from raftcluster.mail.quarantine.search.search import SearchPage
 from tests.support.local_host import LocalHost
 
 

@@ -93,7 +93,7 @@ CLI_IMPORTS = (
     "raftcluster.mail.files.limits",
     "raftcluster.mail.postfix.api",
     "raftcluster.mail.postfix.examination",
-    "raftcluster.mail.quarantine.intactness",
+    "raftcluster.mail.quarantine.copies.intactness",
     "raftcluster.mail.quarantine.upkeep",
     "raftcluster.mail.text",
 )

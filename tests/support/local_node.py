@@ -15,7 +15,7 @@ from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.quarantine.api import Quarantine
-from raftcluster.mail.quarantine.census import Census
+from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.tombstone import Tombstone

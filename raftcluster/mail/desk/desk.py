@@ -29,12 +29,12 @@ from raftcluster.mail.greylist.machine.record import FRESH, Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.quarantine.api import Quarantine
-from raftcluster.mail.quarantine.copies import MessageLost
+from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
-from raftcluster.mail.quarantine.matching import original_address
 from raftcluster.mail.quarantine.results import RecipientState
-from raftcluster.mail.quarantine.search import FoundMessage
+from raftcluster.mail.quarantine.search.matching import original_address
+from raftcluster.mail.quarantine.search.search import FoundMessage
 from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
 

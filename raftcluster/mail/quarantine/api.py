@@ -40,14 +40,14 @@ from raftcluster.mail.quarantine.machine import (
     read_releases,
     read_usage,
 )
-from raftcluster.mail.quarantine.matching import to_terms
 from raftcluster.mail.quarantine.proposals import cut, propose
-from raftcluster.mail.quarantine.reading import END, skip_earlier
 from raftcluster.mail.quarantine.release import Releaser, with_alone_advice
 from raftcluster.mail.quarantine.results import Details, Discarded, Listing, RecipientState, recipient_state, summarize
 from raftcluster.mail.quarantine.room import cluster_remedy
-from raftcluster.mail.quarantine.search import FoundMessage, Search, SearchPage, describe
-from raftcluster.mail.quarantine.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
+from raftcluster.mail.quarantine.search.matching import to_terms
+from raftcluster.mail.quarantine.search.reading import END, skip_earlier
+from raftcluster.mail.quarantine.search.search import FoundMessage, Search, SearchPage, describe
+from raftcluster.mail.quarantine.search.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
 from raftcluster.mail.quarantine.settings import (
     DEFAULT_RETENTION,
     QuarantineSettings,
@@ -59,7 +59,7 @@ from raftcluster.mail.quarantine.verdict import read_verdict
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.alone import AloneReleases
-    from raftcluster.mail.quarantine.index import SearchIndex
+    from raftcluster.mail.quarantine.search.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
 """A message with this lifetime, the default one, is held for the retention of the settings."""

@@ -13,7 +13,7 @@ from raftcluster.errors import Unavailable
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import NUMBER
-from raftcluster.mail.quarantine.census import Census
+from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message
 from raftcluster.mail.quarantine.store import MessageStore
 

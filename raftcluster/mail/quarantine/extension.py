@@ -13,15 +13,15 @@ from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backup import MessageFiles
-from raftcluster.mail.quarantine.census import Census
-from raftcluster.mail.quarantine.copies import STREAM
-from raftcluster.mail.quarantine.former_mail import FORMER_FOLDER, FormerMail
+from raftcluster.mail.quarantine.copies.census import Census
+from raftcluster.mail.quarantine.copies.copies import STREAM
+from raftcluster.mail.quarantine.copies.former_mail import FORMER_FOLDER, FormerMail
+from raftcluster.mail.quarantine.copies.verification import with_held_mail
 from raftcluster.mail.quarantine.handing_back import RELEASE_STREAM
 from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
-from raftcluster.mail.quarantine.search import INDEX_FOLDER
-from raftcluster.mail.quarantine.verification import with_held_mail
+from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.verification.report import VerificationReport
 
 if TYPE_CHECKING:

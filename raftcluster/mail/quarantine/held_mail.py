@@ -29,18 +29,18 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine
-from raftcluster.mail.quarantine.copies import Copies, ReadMembers
+from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers
+from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
-from raftcluster.mail.quarantine.index import SearchIndex
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage
-from raftcluster.mail.quarantine.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.proposals import cut
 from raftcluster.mail.quarantine.room import StoreRoom
-from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.search.index import SearchIndex
+from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.status import OptionalStatus

@@ -9,7 +9,7 @@ from raftcluster.mail.quarantine.machine import (
     HeldMessage,
     Release,
 )
-from raftcluster.mail.quarantine.matching import original_address
+from raftcluster.mail.quarantine.search.matching import original_address
 
 
 class MessageSummary(NamedTuple):

@@ -17,7 +17,7 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster import BackupDamaged, BackupIncomplete, Node, Service
 from raftcluster.cli.main import main
-from raftcluster.mail.quarantine import former_mail
+from raftcluster.mail.quarantine.copies import former_mail
 from raftcluster.mail.quarantine.envelope import Envelope
 from tests.support.clusters import Cluster
 from tests.support.commands import run

@@ -14,7 +14,8 @@ import pytest
 import raftcluster
 from raftcluster import Damaged, Service
 from raftcluster.assembly.client import Client
-from raftcluster.mail.quarantine import census, copies, limits
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.copies import census, copies
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.transport.stream import Stream
 from tests.support.clusters import Cluster

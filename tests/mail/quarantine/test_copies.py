@@ -15,12 +15,12 @@ import pytest
 import raftcluster
 from raftcluster import Node, NodeHealth, Unavailable
 from raftcluster.internal import limits
-from raftcluster.mail.quarantine import copies, only_copies, records, sweeper
 from raftcluster.mail.quarantine import limits as quarantine_limits
-from raftcluster.mail.quarantine.copies import STREAM
+from raftcluster.mail.quarantine.copies import copies, only_copies, records, sweeper
+from raftcluster.mail.quarantine.copies.copies import STREAM
+from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import Tampered
-from raftcluster.mail.quarantine.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.server.web.readiness import obstacle
 from tests.support.clusters import Cluster

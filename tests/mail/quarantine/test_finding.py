@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftcluster import Service
-from raftcluster.mail.quarantine.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.mail.quarantine.test_holding import Host, host, send
 from tests.support.clusters import Cluster
 from tests.support.commands import run

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.mail.quarantine import index, reading, search, store
+from raftcluster.mail.quarantine import store
 from raftcluster.mail.quarantine.ids import id_at
-from raftcluster.mail.quarantine.index import SearchIndex
+from raftcluster.mail.quarantine.search import index, reading, search
+from raftcluster.mail.quarantine.search.index import SearchIndex
 from tests.support.held_messages import Shelf
 
 

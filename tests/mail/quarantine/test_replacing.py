@@ -15,7 +15,7 @@ from raftcluster import Node, Roster, Service, Unavailable
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter
-from raftcluster.mail.quarantine import copies
+from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.transport.stream import Stream
 from tests.support.commands import run

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.quarantine import search
 from raftcluster.mail.quarantine.machine import Tampered
+from raftcluster.mail.quarantine.search import search
 from tests.support.held_messages import Shelf
 
 

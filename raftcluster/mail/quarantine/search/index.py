@@ -30,10 +30,10 @@ from raftcluster.internal.machine_parts import NUMBER, read_number
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
-from raftcluster.mail.quarantine.index_file import IndexEntry, IndexFile, remove_index, to_lines
 from raftcluster.mail.quarantine.machine import EXPIRIES, NAME, STATES, HeldMessage, read_acts, read_usage
-from raftcluster.mail.quarantine.matching import Terms, recipient_spellings, sender_spellings
-from raftcluster.mail.quarantine.reading import (
+from raftcluster.mail.quarantine.search.index_file import IndexEntry, IndexFile, remove_index, to_lines
+from raftcluster.mail.quarantine.search.matching import Terms, recipient_spellings, sender_spellings
+from raftcluster.mail.quarantine.search.reading import (
     END,
     STATE_ROWS,
     MessageState,

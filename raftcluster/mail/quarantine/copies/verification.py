@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftcluster.errors import Damaged, RaftclusterError, Unavailable
-from raftcluster.mail.quarantine.census import Census
+from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.verification.report import VerificationReport
 
 _TABLE: Final = "quarantine.messages"

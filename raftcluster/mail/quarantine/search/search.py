@@ -16,8 +16,8 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
-from raftcluster.mail.quarantine.matching import Terms
-from raftcluster.mail.quarantine.reading import (
+from raftcluster.mail.quarantine.search.matching import Terms
+from raftcluster.mail.quarantine.search.reading import (
     END,
     STATE_ROWS,
     Heading,
@@ -34,7 +34,7 @@ from raftcluster.mail.quarantine.reading import (
 from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
 
 if TYPE_CHECKING:
-    from raftcluster.mail.quarantine.index import SearchIndex
+    from raftcluster.mail.quarantine.search.index import SearchIndex
 
 INDEX_FOLDER: Final = "quarantine-index"
 """The index is in this folder of the data directory."""

@@ -20,7 +20,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
-from raftcluster.mail.quarantine.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
+from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
 from raftcluster.mail.quarantine.store import is_id
 

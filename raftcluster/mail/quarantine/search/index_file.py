@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftcluster import codec
-from raftcluster.mail.quarantine.matching import Terms, fold
+from raftcluster.mail.quarantine.search.matching import Terms, fold
 
 _NAME: Final = "index.sqlite"
 _VERSION: Final = 1

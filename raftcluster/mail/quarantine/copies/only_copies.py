@@ -17,8 +17,8 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.background import Background
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.backlog import Count, count
-from raftcluster.mail.quarantine.copies import Copies, ReadMembers
+from raftcluster.mail.quarantine.copies.backlog import Count, count
+from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers
 from raftcluster.mail.quarantine.file_sizes import group_of
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.store import MessageStore

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from raftcluster.internal.arguments import invalid
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import UnknownMessage, read_message, read_releases
-from raftcluster.mail.quarantine.search import FoundMessage
+from raftcluster.mail.quarantine.search.search import FoundMessage
 
 NULL_SENDER: Final = "<>"
 

@@ -30,14 +30,14 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.backlog import Backlog, Count, Tally, count
+from raftcluster.mail.quarantine.copies.backlog import Backlog, Count, Tally, count
+from raftcluster.mail.quarantine.copies.records import RecordIds
+from raftcluster.mail.quarantine.copies.sweeper import Sweeper
 from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
-from raftcluster.mail.quarantine.records import RecordIds
 from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_id
-from raftcluster.mail.quarantine.sweeper import Sweeper
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
