@@ -12,7 +12,7 @@ pip=$("$python" -I -c '@PIP_WHEELS@print(*wheels[-1:])')
 [ -n "$pip" ] || fail "$python comes without a wheel of pip"
 "$python" -I -m venv --without-pip "$release/venv"
 # By name, so that pip chooses the wheels for this Python.
-PIP_CONFIG_FILE=/dev/null "$release/venv/bin/python" -I "$pip/pip" --isolated install \
-    --quiet --no-input --disable-pip-version-check \
-    --no-cache-dir --no-index --no-deps --find-links "$release/wheels" $(ls "$release/wheels" | cut -d- -f1 | sort -u)
+PIP_CONFIG_FILE=/dev/null "$release/venv/bin/python" -I "$pip/pip" --isolated install --quiet \
+    --no-input --disable-pip-version-check --no-cache-dir --no-index --no-deps \
+    --find-links "$release/wheels" $(ls "$release/wheels" | cut -d- -f1 | sort -u)
 "$release/venv/bin/raftcluster" --version >/dev/null
