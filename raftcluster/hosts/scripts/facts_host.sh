@@ -1,5 +1,7 @@
 # shellcheck shell=sh
 # Print the facts that the checks before an installation need. The caller sets DIR and PIP_WHEELS.
+# With cat, a missing file gives an empty fact, where a redirection would give an error.
+# shellcheck disable=SC2002
 # shellcheck source-path=SCRIPTDIR
 . ./facts_head.sh
 

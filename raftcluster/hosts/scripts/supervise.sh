@@ -2,7 +2,8 @@
 # This script is installed as PREFIX/supervise.
 #
 # The file of options exists only on the host.
-# shellcheck disable=SC1091
+# Older versions of shellcheck do not see that `set -a` exports the variables.
+# shellcheck disable=SC1091,SC2034
 
 @OURS@
 # The node in the foreground, for a supervisor that runs it as root; SIGTERM ends it. With systemd: the unit.
