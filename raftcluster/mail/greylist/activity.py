@@ -64,7 +64,10 @@ class Activity:
 
     def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
         """Count the checks of a batch."""
-        counts, deferrals, passes, deferred = self._counts, self._deferrals, self._passes, 0
+        counts = self._counts
+        deferrals = self._deferrals
+        passes = self._passes
+        deferred = 0
         with self._lock:
             now = self._clock()
             for mail, verdict in zip(mails, verdicts, strict=True):
@@ -95,17 +98,22 @@ class Activity:
     def rates(self) -> Rates:
         """The `checks` and `deferrals` in each of the last complete seconds, oldest first."""
         with self._lock:
-            first, seconds = int(self._clock()) - ACTIVITY_SECONDS, list(self._seconds)
-        checks, deferrals = [0] * ACTIVITY_SECONDS, [0] * ACTIVITY_SECONDS
+            first = int(self._clock()) - ACTIVITY_SECONDS
+            seconds = list(self._seconds)
+        checks = [0] * ACTIVITY_SECONDS
+        deferrals = [0] * ACTIVITY_SECONDS
         for second, checked, deferred in seconds:
             if 0 <= second - first < ACTIVITY_SECONDS:
-                checks[second - first], deferrals[second - first] = checked, deferred
+                checks[second - first] = checked
+                deferrals[second - first] = deferred
         return {"checks": checks, "deferrals": deferrals}
 
     def latest(self) -> LatestChecks:
         """The latest `deferrals` and `passes`, for `waiting_senders`."""
         with self._lock:
-            now, deferrals, passes = self._clock(), list(self._deferrals), list(self._passes)
+            now = self._clock()
+            deferrals = list(self._deferrals)
+            passes = list(self._passes)
         return {
             "deferrals": [
                 {

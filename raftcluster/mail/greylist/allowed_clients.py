@@ -27,7 +27,8 @@ class AllowedClients:
 
     def __init__(self, host: Host, machine: str, brief_reads: BriefReads | None = None) -> None:
         self._brief_reads = brief_reads or BriefReads()
-        self._host, self._machine = host, machine
+        self._host = host
+        self._machine = machine
         self._lock = threading.Lock()
         """Never held while waiting for the tick thread."""
         self._keys: set[bytes] = set()
@@ -55,7 +56,8 @@ class AllowedClients:
 
     def refresh(self) -> None:
         """Read the new keys, page by page. Waits for the tick thread."""
-        self._stale, self._look = False, time.monotonic() + LOOK_SECONDS
+        self._stale = False
+        self._look = time.monotonic() + LOOK_SECONDS
         more = True
         while more:
             reached = self._reached

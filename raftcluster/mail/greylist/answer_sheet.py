@@ -57,7 +57,8 @@ class AnswerSheet:
 
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
         """`on_done` is called when each mail has its answer."""
-        self.mails, self._on_done = mails, on_done
+        self.mails = mails
+        self._on_done = on_done
         self._answers: list[Any] = [None] * len(mails)
         self._missing = len(mails)
         self._lock = threading.Lock()

@@ -51,7 +51,8 @@ class Correspondents:
     """
 
     def __init__(self, host: Host, decider: Decider) -> None:
-        self._host, self._decider = host, decider
+        self._host = host
+        self._decider = decider
 
     @draws_one_id
     def add(self, mails: Outgoing) -> int:

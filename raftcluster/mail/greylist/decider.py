@@ -88,10 +88,13 @@ class Decider:
         brief_reads: BriefReads,
     ) -> None:
         self._brief_reads = brief_reads
-        self._gate, self._outage = gate, outage
+        self._gate = gate
+        self._outage = outage
         self._given_up: Outage | None = None
         """The outage during which a check has last waited in vain."""
-        self._host, self._local, self._allowed_clients = host, local, allowed_clients
+        self._host = host
+        self._local = local
+        self._allowed_clients = allowed_clients
         self.inherited = InheritedRecords(host, call_soon)
         self._lock = threading.Lock()
         self._read_at = 0.0
@@ -128,7 +131,8 @@ class Decider:
 
     def submit_many(self, checks: Sequence[tuple[CheckRequest, OnVerdict]], end: float) -> None:
         """`submit` for each. Those that go straight to the cluster travel together."""
-        current, together = self.known, []
+        current = self.known
+        together = []
         is_direct = current is not None and current.replicate and not current.settings.inherited
         for request, on_verdict in checks:
             if is_direct and request.current is current and self.without_unmerged([request.command])[0]:
@@ -141,7 +145,8 @@ class Decider:
                 self.on_result(request, on_verdict, end, results[at], errors.get(at))
 
         if current is not None and together:
-            commands, ids = [each.command for each, _ in together], [each.operation for each, _ in together]
+            commands = [each.command for each, _ in together]
+            ids = [each.operation for each, _ in together]
             self.propose_many(current, commands, ids, on_results, end)
 
     def without_unmerged(self, commands: list[bytes | None]) -> list[bytes | None]:
@@ -197,11 +202,13 @@ class Decider:
 
         The copy becomes `known`, unless the known settings are newer.
         """
-        known, has_aliases = self.known, self._gate.is_enabled(aliases.FEATURE)
+        known = self.known
+        has_aliases = self._gate.is_enabled(aliases.FEATURE)
         if known is not None and (known.revision, known.has_aliases) == (current.revision, has_aliases):
             return known
         current = SettingsRevision(current.revision, current.changes)
-        current.has_aliases, current.former_widths = has_aliases, read_former_widths(tables, current.settings)
+        current.has_aliases = has_aliases
+        current.former_widths = read_former_widths(tables, current.settings)
         if known is None or known.revision <= current.revision:
             self.known = current
         return current
@@ -378,7 +385,8 @@ class Decider:
                 return _KNOWN
             header = settings.header if self._has_header(settings, mail.instance, ident) else ""
             return _first_pass(delayed // 1000, header, self._host.name)
-        waits, seconds = current.access_line_waits if flags & ACCESS_LINE else current.waits, -(-left // 1000)
+        waits = current.access_line_waits if flags & ACCESS_LINE else current.waits
+        seconds = -(-left // 1000)
         recipient = bytes(normal_recipient(mail.recipient)) if "%r" in settings.text else b""
         return _deferral(
             "new" if left == waits.delay else "early", seconds, settings.training, settings.text, recipient

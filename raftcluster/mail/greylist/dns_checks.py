@@ -58,7 +58,9 @@ class DnsChecks:
 
     def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
         """`exempt` makes the verdict for a reason."""
-        self.lookups, self._decider, self._exempt = lookups, decider, exempt
+        self.lookups = lookups
+        self._decider = decider
+        self._exempt = exempt
         self._lock = threading.Lock()
         self._ready: list[tuple[CheckRequest, OnVerdict, float]] = []
         """Checks that DNS has answered for, until they are submitted together."""
@@ -103,7 +105,8 @@ class DnsChecks:
         if cached is None or cached[0] != current:
             pool_of = partial(_pool_after_pass, self.lookups.nameservers, current)
             cached = self._pool_of = (current, lru_cache(maxsize=_CLIENTS_KEPT)(pool_of))
-        known_spf, (newer, older) = self.lookups.known_spf, self._repeated
+        known_spf = self.lookups.known_spf
+        (newer, older) = self._repeated
         pools: list[str | None] = []
         for mail in mails:
             pool: str | None = ""
@@ -267,7 +270,8 @@ class DnsChecks:
 
     def _submit_ready(self) -> None:
         with self._lock:
-            ready, self._ready = self._ready, []
+            ready = self._ready
+            self._ready = []
         ready.sort(key=lambda each: each[2])
         for _, group in groupby(ready, lambda each: each[2] // _END_STEP_SECONDS):
             checks = list(group)
@@ -314,7 +318,8 @@ def spf_pool(mail: Mail, facts: DnsFacts) -> str:
     A spam domain can list its bots in its SPF record. They do not count as servers, because they are on access lines,
     or have no name of their own and are scattered over many networks.
     """
-    named_as, name = facts.spf.named_as, mail.client_name
+    named_as = facts.spf.named_as
+    name = mail.client_name
     if not named_as or facts.listed_by or is_access_line(name):
         return ""
     is_server = named_as == "range" or is_rented_host(name) or not suspicion(name, mail.client)
@@ -325,7 +330,9 @@ def _pool_after_pass(
     nameservers: Nameservers, current: SettingsRevision, client: str, name: str | None, spf: SpfResult
 ) -> str | None:
     """See `DnsChecks.pools`. The cases are those of `review`."""
-    settings, mail, facts = current.settings, Mail(client, name, "", "", None), DnsFacts(spf)
+    settings = current.settings
+    mail = Mail(client, name, "", "", None)
+    facts = DnsFacts(spf)
     if not nameservers.addresses and _client_to_ask_about(nameservers, client) is None:
         return ""
     if settings.dnsbl or is_exempt(settings, mail, facts):

@@ -44,16 +44,20 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
         )
     if kind == SENDER:
-        rule, text = "sender", "no wait: mail of this sender and client has passed for the recipient's domain"
+        rule = "sender"
+        text = "no wait: mail of this sender and client has passed for the recipient's domain"
     elif kind == CORRESPONDENT:
-        rule, text = "correspondent", "no wait: the recipient has written to the sender"
+        rule = "correspondent"
+        text = "no wait: the recipient has written to the sender"
     elif not expires:
-        rule, text = "new", f"not seen, or forgotten since: a wait of {delay} s would begin"
+        rule = "new"
+        text = f"not seen, or forgotten since: a wait of {delay} s would begin"
     elif action == DEFER:
         rule = "early"
         text = f"first seen {(now - first) // 1000} s ago, which is less than the delay of {delay} s"
     elif before:
-        rule, text = "known", "it has passed before and is remembered"
+        rule = "known"
+        text = "it has passed before and is remembered"
     else:
         rule = "waited"
         text = f"first seen {delayed // 1000} s ago, within the window: it would pass for the first time"
@@ -64,18 +68,27 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
     elif kind == FORMER:
         text += " (under a former network width)"
     if ruling.rule not in (SILENT, LISTED):
-        action, left, rule, text = PASS, 0, ruling.rule, f"no wait: {_EXEMPTIONS[ruling.rule]}"
+        action = PASS
+        left = 0
+        rule = ruling.rule
+        text = f"no wait: {_EXEMPTIONS[ruling.rule]}"
     elif read_inherited(request, inherited_keys(settings, request.mail, now, request.may_be_allowed), tables, now):
-        action, left, rule, text = PASS, 0, INHERITED.reason, "no wait: the previous greylister knew it"
+        action = PASS
+        left = 0
+        rule = INHERITED.reason
+        text = "no wait: the previous greylister knew it"
     elif ruling.rule == SILENT and known is not None and is_allowed:
-        action, left, rule = PASS, 0, "client"
+        action = PASS
+        left = 0
+        rule = "client"
         text = (
             f"no wait: {known.passes} triplets of this client have passed after one, {settings.auto_allow} are enough"
         )
     if ruling.entry is not None:
         text += f" (entry: {ruling.entry.effect} {ruling.entry.kind} {ruling.entry.pattern})"
     if settings.training and action == DEFER:
-        action, text = PASS, f"{text}; in training it passes all the same"
+        action = PASS
+        text = f"{text}; in training it passes all the same"
     return {
         "action": action,
         "rule": rule,

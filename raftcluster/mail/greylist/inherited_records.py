@@ -54,7 +54,8 @@ def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: boo
 
 def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables, now: int) -> Record | None:
     """The inherited record by which a triplet passes; None if there is none, or the triplet has passed by itself."""
-    own, triplet = read_record(tables, request.key), pack_triplet(request.network, request.sender, request.recipient)
+    own = read_record(tables, request.key)
+    triplet = pack_triplet(request.network, request.sender, request.recipient)
     if own is not None and own.passed and now < own.expires:
         return None
     for key in keys:
@@ -128,7 +129,8 @@ class InheritedRecords:
             found, now = self._host.query(NAME, lambda tables, now: (read_inherited(request, keys, tables, now), now))
             self._now = now
             if found is not None:
-                counters, expires = ((node_label(self._host.id), 0, 1),), now + request.current.waits.life
+                counters = ((node_label(self._host.id), 0, 1),)
+                expires = now + request.current.waits.life
                 record = Record(min(found.first, now), now, expires, True, counters, request.triplet)
                 self._host.submit(NAME, ["merge", [[request.key, 0, record.pack()]]], lambda *_: None)
         return found is not None

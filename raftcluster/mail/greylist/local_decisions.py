@@ -307,7 +307,9 @@ class LocalDecisions(Background):
             table.keys.update(dict.fromkeys(values))
 
     def _decide_one(self, request: CheckRequest, group: _Group) -> CheckOutcome | SettingsRevision | None:
-        applied, current, key = group.applied, request.current, request.key
+        applied = group.applied
+        current = request.current
+        key = request.key
         if current.revision < applied.current.revision:
             return applied.current
         outcome = group.outcomes.get(request.id) or self._repeated.get(request.id)
@@ -324,7 +326,9 @@ class LocalDecisions(Background):
         return outcome
 
     def _decide_triplet(self, request: CheckRequest, group: _Group) -> CheckOutcome:
-        key, now, current = request.key, group.applied.now, request.current
+        key = request.key
+        now = group.applied.now
+        current = request.current
         began, record = group.records[key] if key in group.records else group.applied.records[key]
         first, expires, passed, kind = standing_of(record, group.applied.related[request], now, request.waits)
         if kind == CORRESPONDENT:
@@ -355,7 +359,8 @@ class LocalDecisions(Background):
 
     def _serve_client(self, request: CheckRequest, group: _Group) -> bool:
         """True if the client is allowed. The node counts its mail only while triplets are not shared."""
-        current, now = request.current, group.applied.now
+        current = request.current
+        now = group.applied.now
         if not request.may_be_allowed or not current.auto_allow:
             return False
         key = client_key(request.network)
@@ -368,7 +373,8 @@ class LocalDecisions(Background):
 
     def _count_client(self, request: CheckRequest, group: _Group) -> None:
         """Count the first pass of a triplet for its client."""
-        key, current = client_key(request.network), request.current
+        key = client_key(request.network)
+        current = request.current
         if self._clients.has_room(key, CLIENTS_MAX):
             since, known = group.client(key)
             network = b"" if current.settings.privacy else request.network
@@ -403,7 +409,9 @@ class LocalDecisions(Background):
     def _next_batch(self) -> _Batch | None:
         for verb, table in self._tables.items():
             first = [each.key for each in self._wanted] if table is self._records else []
-            rows, items, size = {}, [], 0
+            rows = {}
+            items = []
+            size = 0
             for key, row, value in table.read(dict.fromkeys(chain(first, islice(table.keys, ROWS_MAX)))):
                 rows[key] = row
                 items.append([key, *_merged_form(value, row)])

@@ -145,7 +145,9 @@ class LocalTable(Generic[R]):
     """
 
     def __init__(self, rows: Rows, prefix: bytes, decode: Callable[[bytes, bytes], R]) -> None:
-        self._rows, self.prefix, self._decode = rows, prefix, decode
+        self._rows = rows
+        self.prefix = prefix
+        self._decode = decode
         self._keys: dict[bytes, None] | None = None if rows.begun else {}
         """None until they have been read."""
         self._unchecked: list[bytes] = []
@@ -228,7 +230,8 @@ class Applied:
     """
 
     def __init__(self, requests: Mapping[CheckRequest, Own], tables: ReadTables, now: int) -> None:
-        self.current, self.now = read_settings(tables), now
+        self.current = read_settings(tables)
+        self.now = now
         self.records: dict[bytes, tuple[int, Record | None]] = {}
         """By key: see `living_record`."""
         self.clients: dict[bytes, tuple[int, ClientRecord | None]] = {}

@@ -48,7 +48,8 @@ class Screen:
     """
 
     def __init__(self, current: SettingsRevision, index: ListIndex) -> None:
-        self.current, self.index = current, index
+        self.current = current
+        self.index = index
 
     def network(self, client: str) -> bytes | None:
         """The network of a client."""
@@ -100,7 +101,9 @@ class CheckPacker:
 
     def __init__(self, node_id: str, node: bytes, screen: Screen, constants: Format) -> None:
         """`node` is the label of `node_id` in records."""
-        self._node_id, self._node, self._screen = node_id, node, screen
+        self._node_id = node_id
+        self._node = node
+        self._screen = screen
 
     def pack(
         self, mails: Sequence[Mail], pools: Sequence[str | None], allow: Callable[[bytes], bool] | None

@@ -57,7 +57,8 @@ def read_outgoing(log: BufferedIOBase) -> Iterator[list[tuple[bytes, bytes]]]:
 
 
 def _lines(log: BufferedIOBase) -> Iterator[list[bytes]]:
-    rest, gap = b"", 0
+    rest = b""
+    gap = 0
     while data := log.read1(READ_BYTES):
         *lines, rest = (rest[:READ_BYTES] + data).replace(b"\r", b"\n").split(b"\n")
         gap = 0 if lines else gap + len(data)

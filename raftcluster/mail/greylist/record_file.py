@@ -72,7 +72,9 @@ def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], fo
 
 
 def _written(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
-    digest, count, after = sha256(), 0, ""
+    digest = sha256()
+    count = 0
+    after = ""
     values = [VERSION, *(header[name] for name in ("node", "time", "network4", "network6"))]
     first = [_line(form, _HEADER, values, MAGIC)]
     if form == "csv":
@@ -200,7 +202,9 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
 
     `here` has this cluster's prefix lengths. Raises `Rejected` for a wrong header.
     """
-    digest, count, number = sha256(), 0, 0
+    digest = sha256()
+    count = 0
+    number = 0
     form: Format = "jsonl"
     ended = False
     for place, (number, line) in enumerate(_lines(file)):
@@ -288,7 +292,8 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[list[Value]]]:
         size += len(row)
         if len(batch) == BATCH_ROWS or size >= BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch
 

@@ -47,7 +47,8 @@ class Records:
     """
 
     def __init__(self, host: Host, enable_feature: Callable[[str], None] = lambda name: None) -> None:
-        self._host, self._enable_feature = host, enable_feature
+        self._host = host
+        self._enable_feature = enable_feature
 
     def show(
         self,

@@ -119,8 +119,10 @@ class RemoteLists(ApiPart):
     part, apart = CALLS.call("greylist.lists.part", GreylistLists.part, right="change")
     put_part, aput_part = CALLS.call("greylist.lists.put_part", GreylistLists.put_part, right="change")
     put_file, aput_file = CALLS.call("greylist.lists.put_file", GreylistLists.put_file, right="change")
-    load, aload = file_import.load, twin(file_import.load)
-    drop, adrop = file_import.drop, twin(file_import.drop)
+    load = file_import.load
+    aload = twin(file_import.load)
+    drop = file_import.drop
+    adrop = twin(file_import.drop)
 
 
 def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:

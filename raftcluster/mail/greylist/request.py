@@ -99,21 +99,22 @@ class CheckRequest:
         self.hinted = allow is not None and allow(network)
         if current.former_widths and allow is not None and not self.hinted:
             if allowed := next(filter(allow, self._networks()), None):
-                network, self.hinted = allowed, True
+                network = allowed
+                self.hinted = True
         self.network = network
         rest = self.triplet = pack_triplet(network, self.sender, self.recipient)
         self.key = key_of(rest)
         flags = (0 if self.sender else NULL_SENDER) | (CLIENT if self.hinted else 0)
         if settings.privacy:
-            flags, rest, self.triplet = flags | HASHED, client_key(network), b""
+            flags = flags | HASHED
+            rest = client_key(network)
+            self.triplet = b""
         self.aliases = aliases = self._aliases() if current.has_aliases else b""
         if self.is_access_line:
             flags |= ACCESS_LINE
         if aliases or self.is_access_line:
-            flags, rest = (
-                flags | ALIASED | (REPEATED if self.follows_deferral else 0),
-                rest + aliases + len(aliases).to_bytes(),
-            )
+            flags = flags | ALIASED | (REPEATED if self.follows_deferral else 0)
+            rest = rest + aliases + len(aliases).to_bytes()
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
 
     def prefer_allowed(self, allow: Callable[[bytes], bool]) -> None:
@@ -146,7 +147,8 @@ class CheckRequest:
         They are hashed with their kind and with line feeds, which no address has, so that no alias is the key of a
         triplet by accident.
         """
-        mail, settings = self.mail, self.current.settings
+        mail = self.mail
+        settings = self.current.settings
         aliases = self._former_aliases() if self.current.former_widths else b""
         pool = pool_of(mail.client_name, self.client) if mail.client_name else ""
         if not pool and mail.client_name and must_wait_longer(mail.client_name):
@@ -185,7 +187,8 @@ class CheckRequest:
     def repeated(self, mail: Mail, *, is_authentic: bool = False) -> CheckRequest:
         """The request that follows this one, now that DNS has answered."""
         repetition = copy(self)
-        repetition.mail, repetition.is_authentic = mail, is_authentic
+        repetition.mail = mail
+        repetition.is_authentic = is_authentic
         repetition.follows_deferral = bool(mail.pool) or is_authentic
         repetition.next_operation()
         repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
@@ -204,7 +207,8 @@ class CheckRequest:
 
     def require_wait(self) -> None:
         """Have the triplet wait even if its client is allowed, or its sender known."""
-        self._allow, self._must_wait = None, True
+        self._allow = None
+        self._must_wait = True
         self.renew(self.current)
 
 

@@ -166,7 +166,8 @@ class WorkerGreylist(RemoteGreylist):
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Do the same as `check_many`, from asyncio."""
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
 
         def on_done() -> None:
             with suppress(RuntimeError):  # The loop is closed.

@@ -99,7 +99,9 @@ class _Transport(spftrace.BaseResolver):
     """The answers for one evaluation, without the parts that cannot change its result."""
 
     def __init__(self, resolver: Resolver, client: ClientAddress) -> None:
-        self._resolver, self._bits, self._client = resolver, client.max_prefixlen, int(client)
+        self._resolver = resolver
+        self._bits = client.max_prefixlen
+        self._client = int(client)
         self._budget = Budget()
 
     async def _lookup(self, name: str, rtype: str) -> tuple[str, list[str]]:

@@ -48,8 +48,12 @@ class Compiler:
     """One walk for one client."""
 
     def __init__(self, resolver: CachingResolver, client: ClientAddress) -> None:
-        self._resolver, self._version, self._bits = resolver, client.version, client.max_prefixlen
-        self._client, self._has_result, self._is_complete = int(client), False, True
+        self._resolver = resolver
+        self._version = client.version
+        self._bits = client.max_prefixlen
+        self._client = int(client)
+        self._has_result = False
+        self._is_complete = True
         self._ranges: list[tuple[int, int, SpfResult]] = []
         self._answers: dict[tuple[str, str], CachedAnswer] = {}
         self._budget = spf.Budget()
@@ -64,11 +68,14 @@ class Compiler:
         with suppress(_Stop, spftrace.SpfError):
             otherwise = SpfResult(await self._add_record((domain,), None))
         size = self._bits // 8
-        starts, results = [b""], [otherwise]
+        starts = [b""]
+        results = [otherwise]
         for first, last, result in reversed(self._ranges):  # An earlier range covers the later ones.
-            start, behind = first.to_bytes(size), last.to_bytes(size) + b"\0"
+            start = first.to_bytes(size)
+            behind = last.to_bytes(size) + b"\0"
             covered = slice(bisect_left(starts, start), bisect_right(starts, behind))
-            starts[covered], results[covered] = (start, behind), (result, results[covered.stop - 1])
+            starts[covered] = (start, behind)
+            results[covered] = (result, results[covered.stop - 1])
         return CompiledSpf(starts, results, self._is_complete)
 
     def size(self) -> int:
@@ -146,7 +153,8 @@ class Compiler:
                 self._is_complete = False
                 raise _Stop
             answer = await self._resolver.fetch(key)
-        self._answers[key], self.expires = answer, min(self.expires, answer.expires)
+        self._answers[key] = answer
+        self.expires = min(self.expires, answer.expires)
         if answer.texts is None:
             raise _Stop
         self._budget.add_answer(kind, answer.texts)
@@ -176,9 +184,11 @@ def _record(text: str, bits: int) -> _Record:
         elif network.bits == bits:
             terms.append(network)
             ranges.append(_ends(network.address, bits - network.prefix))
-    overlap, reach = 1, -1
+    overlap = 1
+    reach = -1
     for first, last in sorted(ranges):
-        overlap, reach = overlap + (first <= reach), max(reach, last)
+        overlap = overlap + (first <= reach)
+        reach = max(reach, last)
     return _Record(terms, parsed.redirect, others, overlap)
 
 

@@ -134,7 +134,9 @@ class _Reader:
         """The server has followed aliases, so the owners of the records do not matter."""
         if answers + authorities > DNS_ANSWER_RECORDS:
             raise OverflowError
-        message, texts, lifetime = self._message, list[str](), DNS_CACHE_SECONDS
+        message = self._message
+        texts = list[str]()
+        lifetime = DNS_CACHE_SECONDS
         for number in range(answers + authorities):
             if number == answers and texts:
                 break
@@ -161,17 +163,20 @@ class _Reader:
         return inet_ntop(AF_INET if kind == KINDS["A"] else AF_INET6, self._message[at:end])
 
     def _strings(self, at: int, end: int) -> str:
-        message, strings = self._message, list[bytes]()
+        message = self._message
+        strings = list[bytes]()
         for _ in self._steps:
             if at >= end:
                 return b"".join(strings).decode("ascii", "replace")
-            start, at = at + 1, at + 1 + message[at]
+            start = at + 1
+            at = at + 1 + message[at]
             strings.append(message[start:at])
         raise OverflowError
 
     def _name(self, at: int, *, follow: bool) -> tuple[str, int]:
         """The name, and the place behind it. Without `follow` it ends at a pointer."""
-        message, labels = self._message, list[bytes]()
+        message = self._message
+        labels = list[bytes]()
         for _ in self._steps:
             size = message[at]
             if size >= _POINTER and follow:

@@ -71,14 +71,16 @@ def to_dump(files: list[Path]) -> Iterator[str]:
 def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
     """The keys and values in one or more dumps, made with or without `-p`."""
     decode: Callable[[str], bytes] = bytes.fromhex
-    key, is_data = None, False
+    key = None
+    is_data = False
     for number, whole in enumerate(lines, 1):
         line = whole.removesuffix("\n")
         if not line.startswith(" "):
             if line.startswith("format="):
                 decode = _from_printable if line == "format=print" else bytes.fromhex
             elif line in ("HEADER=END", "DATA=END"):
-                key, is_data = None, line == "HEADER=END"
+                key = None
+                is_data = line == "HEADER=END"
         elif key is None:
             key = line[1:]
         elif line != whole:  # A value without a line end may be cut.

@@ -68,7 +68,8 @@ def move_in(
     """
     found = _read(predecessor, [os.fspath(each) for each in sources], None if config is None else Path(config))
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
-    before, now = move.settings, greylist.records.header()["time"]
+    before = move.settings
+    now = greylist.records.header()["time"]
     if not keep_settings:
         move.take_settings()
     with _file_errors():
@@ -136,9 +137,11 @@ def _file_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        place, remedy = str(error.filename), "name a file that can be read"
+        place = str(error.filename)
+        remedy = "name a file that can be read"
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            place, remedy = gettempdir(), "name a folder with more space in TMPDIR"
+            place = gettempdir()
+            remedy = "name a folder with more space in TMPDIR"
         elif isinstance(error, PermissionError):
             remedy = "run this as root, or name a copy"
         raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
@@ -156,7 +159,10 @@ class _Move:
     """The changes of the cluster. A part that the cluster rejects is skipped, and the others are still taken."""
 
     def __init__(self, greylist: Any, found: Inventory, dry_run: bool, origin: dict[str, str]) -> None:
-        self._greylist, self._found, self._dry_run, self._origin = greylist, found, dry_run, origin
+        self._greylist = greylist
+        self._found = found
+        self._dry_run = dry_run
+        self._origin = origin
         present = greylist.settings()
         self.settings: Settings = (
             Settings.of({name: present[name] for name in NAMES if name in present})

@@ -78,7 +78,8 @@ def _take(key: bytes, value: bytes, found: Inventory) -> None:
     numbers = _VALUE.fullmatch(value)
     if numbers is None:
         raise ValueError("its value is not two numbers")
-    first, last = int(numbers[1]), int(numbers[2])
+    first = int(numbers[1])
+    last = int(numbers[2])
     if first < _PASSES_MAX and b"@" not in key:
         _take_client(key, first, last, found)
         return

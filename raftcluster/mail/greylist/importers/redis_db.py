@@ -14,7 +14,10 @@ from raftcluster.mail.greylist.importers.sources import BLOCK_BYTES, output_of
 Item = tuple[bytes, bytes, float | None]
 """Key, value, and the time at which they expire."""
 
-_STRING, _EXPIRY_MS, _EXPIRY, _END = 0, 0xFC, 0xFD, 0xFF
+_STRING = 0
+_EXPIRY_MS = 0xFC
+_EXPIRY = 0xFD
+_END = 0xFF
 _SKIPPED: Final = {
     **dict.fromkeys((9, 10, 11, 12, 13, 16, 17, 20), "ss"),  # small collections, packed into one string
     **dict.fromkeys((1, 2, 14), "s(s)"),  # lists and sets
@@ -124,7 +127,8 @@ class _Reader:
             return self.take(self._number_from(first))
         if first < 0xC3:
             return b"%d" % int.from_bytes(self.take(1 << (first & 3)), "little", signed=True)
-        compressed, _ = self.number(), self.number()
+        compressed = self.number()
+        _ = self.number()
         self.take(compressed)
         return b""
 

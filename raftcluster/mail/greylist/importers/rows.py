@@ -49,16 +49,20 @@ class InventoryRows:
     """
 
     def __init__(self, found: Inventory, predecessor: str, settings: Settings, now: int) -> None:
-        self._settings, self._waits, self._now = settings, settings.waits(), now
+        self._settings = settings
+        self._waits = settings.waits()
+        self._now = now
         self._counters = [((node_label(predecessor), 1, passes),) for passes in (0, 1)]
-        self.triplets, self.inherited = SpooledRows(_join_records), SpooledRows(_join_records)
+        self.triplets = SpooledRows(_join_records)
+        self.inherited = SpooledRows(_join_records)
         self.clients = SpooledRows(_join_clients)
         self.end = 0
         """The time at which the last record expires."""
         self.expired = 0
         self.schemes: set[KeyScheme] = set()
         """The schemes without which checks would not find some of the records."""
-        network, mailbox = lru_cache(_CACHED)(self._network), lru_cache(_CACHED)(normal_recipient)
+        network = lru_cache(_CACHED)(self._network)
+        mailbox = lru_cache(_CACHED)(normal_recipient)
         for client, sender, recipient, seen in found.triplets:
             try:
                 triplet = pack_triplet(network(client), normal_sender(sender), mailbox(recipient))
@@ -83,7 +87,8 @@ class InventoryRows:
     def _network(self, client: str) -> bytes:
         """The client's network in the cluster; or its own, if that is wider."""
         address, _, width = client.partition("/")
-        widths, is_six = [self._settings.network4, self._settings.network6], ":" in address
+        widths = [self._settings.network4, self._settings.network6]
+        is_six = ":" in address
         if width and not (width.isdecimal() and 0 < int(width) <= (128 if is_six else 32)):
             raise ValueError(f"/{width} is no prefix length")
         if width and int(width) < widths[is_six]:
@@ -92,7 +97,8 @@ class InventoryRows:
         return network_of(address, *widths)
 
     def _add(self, records: SpooledRows, key: bytes, triplet: bytes, seen: TripletHistory) -> None:
-        last, passed = self._time(seen[1]), seen[2]
+        last = self._time(seen[1])
+        passed = seen[2]
         first = min(self._time(seen[0]), last)
         expires = last + self._waits.life if passed else first + self._waits.window
         if expires <= self._now:
@@ -103,7 +109,8 @@ class InventoryRows:
 
     def _add_client(self, address: str, passes: int, last: int) -> None:
         network = self._network(address)
-        key, expires = client_key(network), last + self._waits.life
+        key = client_key(network)
+        expires = last + self._waits.life
         if expires <= self._now:
             self.expired += 1
             return

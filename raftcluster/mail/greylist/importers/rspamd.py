@@ -29,7 +29,8 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     """Read Redis files or servers."""
     found = Inventory(defaults={"delay": 5 * MINUTE})
     options = _configure(config, found)
-    prefix, expire = options.get("key_prefix", "rg") + "m", _number(options, "expire", DAY)
+    prefix = options.get("key_prefix", "rg") + "m"
+    expire = _number(options, "expire", DAY)
     envelope = re.compile(re.escape(prefix).encode() + rb"([0-9a-z]{20})")
     for source in sources or [_DUMP]:
         found.sources.append(source)

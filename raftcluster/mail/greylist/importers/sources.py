@@ -53,7 +53,8 @@ def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
     with ExitStack() as stack:
         file: IO[bytes] = stack.enter_context(path.open("rb"))
         if not file.seekable():
-            pipe, file = file, stack.enter_context(TemporaryFile())
+            pipe = file
+            file = stack.enter_context(TemporaryFile())
             file.writelines(measured(pipe))
         head = head_of(file)
         for magic, expand in _COMPRESSIONS.items():

@@ -49,7 +49,8 @@ class Spool(Generic[Row]):
         self._count += 1
         if self._size >= _PART_BYTES:
             self._write(codec.join(self._pending))
-            self._pending, self._size = [], 0
+            self._pending = []
+            self._size = 0
 
     def _write(self, part: bytes) -> None:
         self._parts.append(len(part))

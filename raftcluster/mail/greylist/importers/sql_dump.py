@@ -26,8 +26,10 @@ class _Place:
     """A place in a text that comes in blocks of whole lines, of which only the next ones are kept."""
 
     def __init__(self, blocks: Iterable[str]) -> None:
-        self._blocks, self._text = iter(blocks), "\n"
-        self._at, self._dropped = 1, -1
+        self._blocks = iter(blocks)
+        self._text = "\n"
+        self._at = 1
+        self._dropped = -1
 
     @property
     def offset(self) -> int:
@@ -60,7 +62,9 @@ class _Place:
         if (block := next(self._blocks, None)) is None:
             return False
         passed = self._at - 1  # One character stays, by which `^` knows the beginning of a line.
-        self._text, self._at, self._dropped = self._text[passed:] + block, 1, self._dropped + passed
+        self._text = self._text[passed:] + block
+        self._at = 1
+        self._dropped = self._dropped + passed
         return True
 
 
@@ -69,7 +73,8 @@ def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tu
     defined: dict[str, list[str]] = {}
     place = _Place(blocks)
     while statement := place.find(_STATEMENT):
-        verb, table = statement[1].upper(), statement[2].rpartition(".")[2].strip('`"')
+        verb = statement[1].upper()
+        table = statement[2].rpartition(".")[2].strip('`"')
         start = place.offset - len(statement[0])
         if verb.startswith("CREATE"):
             defined[table] = _DEFINITION.findall(place.expect(_UP_TO_END)[1])
@@ -92,7 +97,8 @@ def _inserted(place: _Place, is_mysql: bool) -> Iterator[list[str]]:
     """The rows after VALUES. Only in MySQL does a backslash escape."""
     pattern = _MYSQL_VALUE if is_mysql else _STANDARD_VALUE
     while place.take(_ROW):
-        values, separator = [], ","
+        values = []
+        separator = ","
         while separator == ",":
             quoted, bare, separator = place.expect(pattern).groups()
             values.append(bare or (_unescaped(quoted) if is_mysql and "\\" in quoted else quoted.replace("''", "'")))

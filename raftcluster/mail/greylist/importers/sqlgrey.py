@@ -131,7 +131,8 @@ def _sqlite_rows(path: Path) -> Iterator[tuple[str, dict[str, str]]]:
 
 
 def _take(table: str, row: dict[str, str], found: Inventory) -> None:
-    client, domain = to_client(row["src"]), _raw(row["sender_domain"])
+    client = to_client(row["src"])
+    domain = _raw(row["sender_domain"])
     if table == "connect":
         first = to_time(row["first_seen"])
         sender = b"@".join(part for part in (_raw(row["sender_name"]), domain) if part != SQLGREY_NONE)

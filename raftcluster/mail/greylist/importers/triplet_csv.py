@@ -58,7 +58,9 @@ def read(sources: list[str], config: Path | None) -> Inventory:
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     """The header or the first triplet settles the delimiter and the columns."""
     columns: list[str] = []
-    delimiter, skipped, has_more = "", len(found.skipped), False
+    delimiter = ""
+    skipped = len(found.skipped)
+    has_more = False
     for number, line in enumerate(lines, 1):
         if not line.strip(" \t,;\n") or line.lstrip().startswith(("#", "sep=")):
             continue

@@ -68,7 +68,8 @@ def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
     """The reason why an entry does not match, or empty; ignores whether it has expired."""
     if entry.kind == rules.CLIENT:
         return _client_mismatch(entry.pattern, query.client)
-    part, pattern = _part(entry), to_ascii(entry.pattern)
+    part = _part(entry)
+    pattern = to_ascii(entry.pattern)
     if part == rules.CLIENT_NAME:
         name = to_ascii(query.name)
         if rules.is_expression(pattern):

@@ -64,7 +64,8 @@ class ExpressionSet:
         """
         self._automata: list[tuple[Any, list[str]]] = []
         for start in range(0, len(usable), _SET_EXPRESSIONS):
-            automaton, own = re2.Set.SearchSet(_options()), usable[start : start + _SET_EXPRESSIONS]
+            automaton = re2.Set.SearchSet(_options())
+            own = usable[start : start + _SET_EXPRESSIONS]
             for pattern in own:
                 automaton.Add(pattern[1:-1])
             automaton.Compile()

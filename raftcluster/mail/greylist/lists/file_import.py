@@ -177,11 +177,13 @@ def _parts(entries: Entries) -> Iterator[FilePart]:
     for (_, kind, pattern), (effect, comment) in entries.items():
         groups[effect, kind][pattern] = comment
     for (effect, kind), comments in groups.items():
-        part, size = FilePart(effect, kind, [], []), 0
+        part = FilePart(effect, kind, [], [])
+        size = 0
         for pattern, comment in comments.items():
             if size > LIST_PART_BYTES:
                 yield part
-                part, size = FilePart(effect, kind, [], []), 0
+                part = FilePart(effect, kind, [], [])
+                size = 0
             part.patterns.append(pattern)
             part.comments.append(comment)
             size += len((pattern + comment).encode()) + 2

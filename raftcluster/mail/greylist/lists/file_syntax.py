@@ -96,7 +96,8 @@ def parse(
     entries: Entries = {}
     skipped: list[SkippedLine] = []
     conditions = expressions = 0
-    which, plain = rules.list_of(effect), (effect, "")
+    which = rules.list_of(effect)
+    plain = (effect, "")
     for number, line in _lines(text):
         if len(entries) > limits.LIST_FILES_ENTRIES or len(skipped) > limits.LIST_FILES_ENTRIES:
             fault = f"the file has more than {limits.LIST_FILES_ENTRIES} entries, or as many other lines"
@@ -137,7 +138,8 @@ def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
     """Number and text of each line that is neither empty nor a comment, with its continuations."""
-    begun, pending = 0, ""
+    begun = 0
+    pending = ""
     for number, line in enumerate((text if text.isascii() else _INVISIBLE.sub("", text)).split("\n"), 1):
         stripped = line.strip()
         if not stripped or stripped[0] in "#;":
@@ -147,7 +149,8 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
             continue
         if pending:
             yield begun, pending
-        begun, pending = number, stripped
+        begun = number
+        pending = stripped
     if pending:
         yield begun, pending
 

@@ -95,7 +95,8 @@ def read_parts(tables: ReadTables, version: str) -> list[bytes]:
 
 def upload(tables: Tables, time: int, version: str, number: int, part: Value) -> None:
     """Store the next part of a version."""
-    entries, row = len(to_part(part).patterns), codec.pack(part)
+    entries = len(to_part(part).patterns)
+    row = codec.pack(part)
     uploads = _sweep_uploads(tables, time)
     before = uploads.get(version, _Upload(0, 0, 0, time))
     if not _VERSION.fullmatch(version) or number != before.parts or read_part(tables, version, number) is not None:

@@ -146,7 +146,8 @@ class ListIndex:
         client, name, sender, recipient = query
         opted = of_client = of_name = of_recipient = None
         if recipient not in self._plain_recipients:
-            opted, of_recipient = self._opts.find_address(recipient), self._recipients.find_address(recipient)
+            opted = self._opts.find_address(recipient)
+            of_recipient = self._recipients.find_address(recipient)
             if not (opted or of_recipient):
                 if len(self._plain_recipients) >= LIST_LOOKUPS:
                     self._plain_recipients.clear()
@@ -156,7 +157,8 @@ class ListIndex:
         if opted is None and opted_in_only:
             return Ruling(NOT_OPTED_IN, None)
         if self._plain_clients.get(client, 0) != name:
-            of_client, of_name = self._client(client), self._name(name)
+            of_client = self._client(client)
+            of_name = self._name(name)
             if not (of_client or of_name):
                 if len(self._plain_clients) >= LIST_LOOKUPS:
                     self._plain_clients.clear()

@@ -84,7 +84,8 @@ class ListsMachine(GatedMachine):
             case ["add", list(items), author, node, reason, bool(replace)] if 0 < len(items) <= COMMAND_ENTRIES:
                 _check_origin(author, node, reason)
                 revision = _add(tables, time, items, author, node, replace, self.gate)
-                what, named = "added", [item[:4] for item in items]
+                what = "added"
+                named = [item[:4] for item in items]
             case ["remove", list(items), author, node, reason] if 0 < len(items) <= COMMAND_ENTRIES:
                 _check_origin(author, node, reason)
                 revision, named = _remove(tables, time, items)

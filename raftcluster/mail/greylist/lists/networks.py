@@ -22,7 +22,8 @@ def is_plain_network(text: str) -> bool:
     address, _, length = text.partition("/")
     family, bits = (AF_INET, 32) if "." in address else (AF_INET6, 128)
     try:
-        packed, shift = inet_pton(family, address), bits - NUMBERS[length]
+        packed = inet_pton(family, address)
+        shift = bits - NUMBERS[length]
     except (OSError, ValueError, KeyError):
         return False
     if not 0 <= shift < bits or int.from_bytes(packed) % (1 << shift):
@@ -32,7 +33,8 @@ def is_plain_network(text: str) -> bool:
 
 def by_prefix(by_address: Mapping[str, T], version: int, shift: int) -> dict[int, T]:
     """The values by their address as a number, without its last `shift` bits. Malformed addresses are left out."""
-    family, from_bytes = AF_INET if version == 4 else AF_INET6, int.from_bytes
+    family = AF_INET if version == 4 else AF_INET6
+    from_bytes = int.from_bytes
     table = {}
     for address, value in by_address.items():
         try:

@@ -115,7 +115,8 @@ def list_of(effect: str) -> str:
 
 def check_effect(effect: object, kind: object, gate: FeatureGate = OPEN) -> None:
     """Raise `Rejected` unless an entry may have this effect and kind."""
-    effects, kinds = gate.visible("lists effect", EFFECTS), gate.visible("lists kind", KINDS)
+    effects = gate.visible("lists effect", EFFECTS)
+    kinds = gate.visible("lists kind", KINDS)
     if effect not in effects:
         raise Rejected(
             f"no effect of an entry: {effect!a:.40}", subject="effect", remedy=f"one of {', '.join(effects)}"
@@ -233,7 +234,8 @@ def _address(kind: str, pattern: str, normal: Callable[[str], bytes]) -> str:
     local, at, domain = pattern.strip().rpartition("@")
     if not at or not local or local == "*":
         raise _wrong(kind, pattern, "is no address", f"for a whole domain there is {kind}-domain")
-    found, address = _domain(kind, domain), normal(local + at + domain).decode()
+    found = _domain(kind, domain)
+    address = normal(local + at + domain).decode()
     if CONTROL.search((local + domain).encode()):
         raise Rejected(f"the {kind} holds a control character", subject=kind)
     if not address.endswith(f"@{found}"):  # With a * or a space before the domain it would match nothing.

@@ -193,7 +193,8 @@ def _write(tables: Tables, key: bytes, client: ClientRecord, needed: int, new: b
     """Write a client's row, and enter it into `allowed` when it has enough passes."""
     sequence, held, allowed = before = _counts(tables)
     if 0 < needed <= client.passes and client.sequence == 0 and allowed < ALLOWED_MAX:
-        sequence, allowed = sequence + 1, allowed + 1
+        sequence = sequence + 1
+        allowed = allowed + 1
         client = client._replace(sequence=sequence)
         tables.put(ALLOWED, NUMBER.pack(sequence), key)
     after = (sequence, held + new, allowed)

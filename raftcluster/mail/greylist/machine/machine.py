@@ -190,9 +190,16 @@ class GreylistMachine(GatedMachine):
 
     def tick(self, tables: Tables, time: int) -> None:
         """Write what the entry's checks shared, then look at expired records."""
-        due, counts = self._due, self._counts
-        self._current, self._due, self._first_attempts, self._counts = None, {}, {}, {}
-        aliases, self._new_aliases, self._has_aliases, self._batch = self._new_aliases, 0, False, None
+        due = self._due
+        counts = self._counts
+        self._current = None
+        self._due = {}
+        self._first_attempts = {}
+        self._counts = {}
+        aliases = self._new_aliases
+        self._new_aliases = 0
+        self._has_aliases = False
+        self._batch = None
         if aliases:
             count_aliases(tables, aliases)
         checks = 0
@@ -231,10 +238,14 @@ class GreylistMachine(GatedMachine):
             self._has_aliases = True
             size = command[-1]
             end = len(command) - 1 - size
-            aliases, is_wrong = command[end:-1], flags > _ALIASED_FLAGS or end < _HEAD_BYTES or size % _ALIAS_BYTES
+            aliases = command[end:-1]
+            is_wrong = flags > _ALIASED_FLAGS or end < _HEAD_BYTES or size % _ALIAS_BYTES
         else:
-            aliases, end, is_wrong = b"", len(command), flags > check.FLAGS
-        rest, is_hashed = command[_HEAD_BYTES:end], flags & check.HASHED
+            aliases = b""
+            end = len(command)
+            is_wrong = flags > check.FLAGS
+        rest = command[_HEAD_BYTES:end]
+        is_hashed = flags & check.HASHED
         if is_wrong or end > check.CHECK_BYTES or (is_hashed and len(rest) != KEY_BYTES):
             raise Rejected("malformed check", subject=NAME)
         if flags & check.CLIENT and clients.serve(
@@ -281,7 +292,8 @@ class GreylistMachine(GatedMachine):
     ) -> bytes:
         """Check a triplet with aliases. Its record takes over the best standing among the related ones."""
         _, _, expires, passed, _ = (0, 0, 0, False, 0) if old is None else HEAD.unpack_from(old)
-        is_known, kind = passed and time < expires, b""
+        is_known = passed and time < expires
+        kind = b""
         related = [] if is_known else read_related(tables, aliases, time, but=key)
         if old is None or related or (flags & check.REPEATED and not is_known):
             own = Record.unpack(old) if old is not None and time < expires else None
@@ -351,7 +363,8 @@ class GreylistMachine(GatedMachine):
         )
         deferred = action is DEFER
         if flags & check.ANSWERED and not deferred:  # The client has been deferred, so its first pass is still to come.
-            deferred, expires_now = True, expires
+            deferred = True
+            expires_now = expires
         else:
             passed = not deferred
         if time >= expires:  # The counters start over, as if the row had been deleted.
@@ -378,7 +391,8 @@ class GreylistMachine(GatedMachine):
 
     def _count_client(self, rest: bytes, flags: int, tables: Tables, time: int, current: SettingsRevision) -> None:
         """Count the first pass of a triplet for its client."""
-        key, network = _client_key(rest, flags), b"" if flags & check.HASHED else network_in(rest)
+        key = _client_key(rest, flags)
+        network = b"" if flags & check.HASHED else network_in(rest)
         expires = clients.count(tables, key, network, time, current.waits.life, current.auto_allow)
         if expires is not None:
             expiry.add_due(self._due, key, expires, time)
@@ -390,7 +404,8 @@ class GreylistMachine(GatedMachine):
 
     def _forget(self, tables: Tables, time: int, named: Value, author: Value, node: Value, reason: Value) -> Value:
         _check_texts(author, node, reason)
-        selection, current = Selection(named, gate=self.gate), read_settings(tables)
+        selection = Selection(named, gate=self.gate)
+        current = read_settings(tables)
         if current.settings.privacy and selection.key is None:
             raise Rejected(
                 "under privacy no record holds an address",

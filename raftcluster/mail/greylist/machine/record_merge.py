@@ -57,7 +57,8 @@ def merge_records(
 
     Returns the numbers of joined, expired and forgotten copies.
     """
-    tombstones, life = ActiveTombstones(tables, time), current.waits.life
+    tombstones = ActiveTombstones(tables, time)
+    life = current.waits.life
     joined = expired = forgotten = 0
     for key, began, record in copies:
         # Tombstones are kept for one life: a copy that was kept for longer might have been forgotten.

@@ -51,7 +51,8 @@ class Selection:
             if not stored and rules.normal_pattern(kind, pattern) != pattern:
                 raise Rejected(f"{kind} {pattern} is not in its normal form", subject=kind)
         self._network = rules.network_bits(self.named[rules.CLIENT]) if rules.CLIENT in self.named else None
-        self._sender, self._recipient = self._bytes(rules.SENDER), self._bytes(rules.RECIPIENT)
+        self._sender = self._bytes(rules.SENDER)
+        self._recipient = self._bytes(rules.RECIPIENT)
         self._domains = (self.named.get(rules.SENDER_DOMAIN), self.named.get(rules.RECIPIENT_DOMAIN))
         self.hint = self._find_hint()
 

@@ -103,7 +103,8 @@ def _check_free_text(name: str, text: str) -> None:
 
     A `%` stands for itself if no letter follows it, and in the escapes of a URL.
     """
-    least, places = int(name == "text"), _PLACES[name]
+    least = int(name == "text")
+    places = _PLACES[name]
     if not least <= len(text) <= TEXT_BYTES or not all(" " <= sign <= "~" for sign in text):
         raise _rejected(name, f"takes one line of {least} to {TEXT_BYTES} printable ASCII characters")
     used = re.findall("%(?![0-9A-Fa-f]{2})[A-Za-z]", text)
@@ -365,11 +366,13 @@ class SettingsRevision:
 
     def __init__(self, revision: int, changes: Mapping[str, Value]) -> None:
         """`changes` are the settings that differ from the defaults. Raises `Rejected`."""
-        self.revision, self.changes = revision, changes
+        self.revision = revision
+        self.changes = changes
         self.settings = settings = Settings.of(changes)
         self.waits = settings.waits()
         self.access_line_waits = settings.access_line_waits()
-        self.auto_allow, self.replicate = settings.auto_allow, settings.replicate
+        self.auto_allow = settings.auto_allow
+        self.replicate = settings.replicate
         self.opted_in_only = settings.recipients == "opted-in"
         self.is_selective = self.opted_in_only or settings.clients == "suspicious"
         """Mail may be exempt although no list names it."""

@@ -147,7 +147,8 @@ class ActiveTombstones:
     """The tombstones in force at one moment, to be compared with many copies."""
 
     def __init__(self, tables: ReadTables, time: int) -> None:
-        self._tables, self._time = tables, time
+        self._tables = tables
+        self._time = time
         stones = [GreylistTombstone.unpack(row) for _, row in tables.scan(FORGOTTEN, _OTHER, TRIPLET, limit=OTHERS_MAX)]
         self._patterns = [stone for stone in stones if time < stone.until]
 
