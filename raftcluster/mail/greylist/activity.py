@@ -33,7 +33,7 @@ ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
 
 
 _BY_RECORD = ("new", "early", "waited", "known")
-"""Reasons that show that the cluster works. Exempt mail passes without it."""
+"""A verdict with one of these reasons comes from a record, so it shows that the cluster works."""
 
 
 class LatestChecks(TypedDict):
@@ -41,20 +41,23 @@ class LatestChecks(TypedDict):
 
     deferrals: list[Deferral]
     passes: list[tuple[int, float]]
-    """(envelope, age)"""
+    """Each item has the number of a passed mail's envelope, and the seconds since it passed."""
     horizon: float
     """The age beyond which passes are forgotten."""
 
 
 class Activity:
-    """Thread: any. Every check is added, so all that can wait is left to the readers."""
+    """Counts this node's checks, and remembers the latest ones. Any thread may call it.
+
+    Adding is on the path of every check, so as much work as possible is left to the methods that read.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
         self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
         self._seconds: deque[list[int]] = deque(maxlen=ACTIVITY_SECONDS + 1)
-        """[second, checks, deferrals] for the seconds with a check."""
+        """Each second in which mail was checked has an item [second, checks, deferrals]."""
         self._deferrals: deque[tuple[float, Mail, Verdict]] = deque(maxlen=ACTIVITY_DEFERRALS)
         self._passes: deque[tuple[float, Mail]] = deque(maxlen=ACTIVITY_PASSES)
 
@@ -83,7 +86,7 @@ class Activity:
             self._seconds[-1][2] += deferred
 
     def counts(self) -> dict[tuple[str, str, bool], int]:
-        """(action, reason, degraded) -> checks since the start."""
+        """Return the numbers of checks since the start, with (action, reason, degraded) as the key."""
         with self._lock:
             return dict(self._counts)
 
@@ -155,7 +158,7 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
 
 
 def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
-    """The age up to which the result of `waiting_senders` has all mail that waits."""
+    """Return for how many seconds into the past the result of `waiting_senders` is complete."""
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])

@@ -26,7 +26,8 @@ _RANDOM: Final = re.compile(
     rb"^[0-9a-f]+$|[0-9][a-z]+[0-9]|[0-9]{8}|^(?=.{12}).*[0-9][a-z]|^(?=[a-z]{17}).*[b-df-hj-np-tv-z]{5}|.{24}"
 )
 _UUID: Final = re.compile(rb"(?<![0-9a-z])(?:[0-9a-f]{8}|#)(?:-(?:[0-9a-f]{4}|#)){3}-(?:[0-9a-f]{12}|#)(?![0-9a-z])")
-_AFTER_ADDRESS: Final = re.compile(rb"(=[^=_]+__).+")  # user=customer.example__IDENTIFIER, as Salesforce writes it
+_AFTER_ADDRESS: Final = re.compile(rb"(=[^=_]+__).+")
+"""This matches `user=customer.example__IDENTIFIER`, as Salesforce writes it."""
 _RUN: Final = re.compile(rb"#(?:[-._=]#)+")
 _SIMPLE: Final = re.compile(rb"(?>(?:[a-z]{1,16}+[0-9]{,7}+(?<![0-9a-f]{8})[-._@]|[a-z][0-9a-z]{,6}+[-._@])+)[a-z]++")
 
@@ -43,7 +44,7 @@ class RecipientForms(NamedTuple):
 
 @lru_cache(maxsize=_RECIPIENTS_KEPT)
 def recipient_forms(recipient: str | bytes) -> RecipientForms:
-    """Cached, because recipients are the site's own users. Raises `Rejected`."""
+    """Return the forms of a recipient, or raise `Rejected`. They are cached, because the same recipients recur."""
     normal = normal_recipient(recipient)
     in_ascii = to_ascii_address(normal)
     return RecipientForms(normal, in_ascii, in_ascii.rpartition(b"@")[2], mailbox_of(normal), b"xn--" in in_ascii)
@@ -64,7 +65,10 @@ def plain_address(address: bytes) -> bytes:
 
 
 def plain_sender(given: str | bytes, normal: bytes) -> bytes:
-    """The `plain_address` of a sender. Of `prvs=user=TAG@d` the normal form has kept the tag, and lost the user."""
+    """Return the `plain_address` of a sender.
+
+    This needs the address as it was `given`, because the normal form of `prvs=user=TAG@d` has lost the user.
+    """
     if given[:5].lower() in ("prvs=", b"prvs=") and len(given) <= ADDRESS_BYTES:
         normal = normal_sender(_TAG_BEHIND.sub(rb"\1", to_bytes(given).lower()))
     return plain_address(normal)
@@ -78,10 +82,10 @@ def service_of(sender: bytes) -> bytes:
         if replaced := _AFTER_ADDRESS.search(local):
             local = local[: replaced.end(1)] + b"#"
         local = _RUN.sub(b"#", _TOKEN.sub(_masked, _UUID.sub(b"#", local) if local.count(b"-") >= 4 else local))
-    elif not local.isdigit():  # That is the name of a mailbox.
+    elif not local.isdigit():  # A local part of digits alone is the name of a mailbox, and stays.
         local = _TOKEN.sub(_masked, local)
     dots = domain.count(b".")
-    if dots > 2 or (dots == 2 and len(domain.split(b".")[1]) > 3):  # not `name.co.uk`
+    if dots > 2 or (dots == 2 and len(domain.split(b".")[1]) > 3):  # A domain such as `name.co.uk` stays whole.
         first, dot, rest = domain.partition(b".")
         domain = (b"#" if replaced else _TOKEN.sub(_masked, first)) + dot + rest
     return local + at + domain

@@ -18,25 +18,27 @@ from raftcluster.internal.host import Host
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine.clients import client_key, read_allowed
 
-LOOK_SECONDS: Final = 1.0  # between two reads of a table that has changed, after answered checks
-LATE_SECONDS: Final = 3.0  # a check reads the table itself when the last read is older
+LOOK_SECONDS: Final = 1.0
+"""After a check is answered, a changed table is read again if the last read is at least this old."""
+LATE_SECONDS: Final = 3.0
+"""If the last read of a changed table is this old, the table is read before the check is submitted."""
 
 
 class AllowedClients:
-    """The keys of the clients. Thread: any."""
+    """The keys of the clients that this node believes to be allowed. Any thread may call it."""
 
     def __init__(self, host: Host, machine: str, brief_reads: BriefReads | None = None) -> None:
         self._brief_reads = brief_reads or BriefReads()
         self._host = host
         self._machine = machine
         self._lock = threading.Lock()
-        """Never held while waiting for the tick thread."""
+        """This lock is never held while waiting for the tick thread."""
         self._keys: set[bytes] = set()
         self._reached = 0
         """The sequence of the last key that was read."""
         self._stale = True
         self._look = -LATE_SECONDS
-        """When to read again (`time.monotonic`)."""
+        """The moment of `time.monotonic()` from which the table may be read again."""
         host.on_apply(machine, self._on_apply)
 
     @property

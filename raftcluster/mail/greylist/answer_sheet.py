@@ -1,4 +1,4 @@
-"""The caller's side of `check_many`, on a node and in a worker: valid mails in, verdicts out in the same order."""
+"""Validates the mails of `check_many`, and collects their verdicts in the same order. Nodes and workers use it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 
 def to_mails(mails: Iterable[Mail]) -> list[Mail]:
-    """A list that the caller cannot change any more. Raises `Rejected` if `mails` is no collection."""
+    """Copy the mails to a list that the caller cannot change. Raises `Rejected` if `mails` is no collection."""
     if isinstance(mails, (Mail, str, bytes, dict)) or not isinstance(mails, Iterable):
         raise invalid("mails", mails, "give a list of Mail")
     return list(mails)
@@ -53,7 +53,7 @@ def check_mail(mail: Mail, place: int) -> None:
 
 
 class AnswerSheet:
-    """The answers to a list of mails, which arrive in parts. Thread: any."""
+    """Collects the answers to a list of mails, which arrive in parts. Any thread may call it."""
 
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
         """`on_done` is called when each mail has its answer."""

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from publicsuffixlist import PublicSuffixList
 
 _NAMES_KEPT: Final = 16_384
-_RECENT_NAMES: Final = 1_024  # One check asks several times.
+_RECENT_NAMES: Final = 1_024
+"""This many names are cached, because one check asks about the same name several times."""
 _DIGIT: Final = re.compile("[0-9]")
 _NAME: Final = re.compile(r"(?=.{,253}$)(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*")
 
@@ -89,7 +90,7 @@ def load_suffixes() -> None:
 
 @lru_cache(maxsize=_RECENT_NAMES)
 def _is_generated(name: str | None) -> bool | None:
-    """`is_generic_name` by the name alone; None if that holds only for a client whose address is in the name."""
+    """Return whether a name is generic, or None if that depends on whether it contains the client's address."""
     host, organisation = _split(name)
     if _ACCESS.search(host):
         return True
@@ -130,7 +131,7 @@ def _has_address(host: str, client: str) -> bool:
 
 
 def _is_below_private_suffix(name: str) -> bool:
-    """For a registered domain: False below a registry's suffix, such as `co.uk`."""
+    """Return True if a domain lies below a company's entry in the Public Suffix List, not a registry's like `co.uk`."""
     return name.count(".") > 1 and _suffixes(only_icann=True).privatesuffix(name) != name
 
 

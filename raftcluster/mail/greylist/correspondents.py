@@ -36,9 +36,12 @@ from raftcluster.mail.greylist.postfix_log import read_outgoing
 log = logging.getLogger("raftcluster.greylist")
 _failures = QuietLog(log)
 
-BATCH_ROWS: Final = 100  # per command
-PATH_BYTES: Final = 256  # of an address in SMTP (RFC 5321, 4.5.3.1.3)
-_LATEST: Final = 2**62  # A merge cuts times down to the cluster's.
+BATCH_ROWS: Final = 100
+"""One command stores at most this many correspondents."""
+PATH_BYTES: Final = 256
+"""An address in SMTP is at most this long (RFC 5321, 4.5.3.1.3)."""
+_LATEST: Final = 2**62
+"""New records carry this time in the far future, which the merge reduces according to cluster time."""
 
 Outgoing = Sequence[tuple[str | bytes, str | bytes]]
 """Envelope sender and recipient of mails that local users have sent."""

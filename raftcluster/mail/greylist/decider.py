@@ -1,4 +1,4 @@
-"""The way of a check to its verdict: by the cluster, or by this node.
+"""Takes a check to its verdict, which either the cluster or this node decides.
 
 The cluster decides, unless `replicate` is off. If it does not answer in time, `on_unavailable` applies; with `local`
 this node decides by its own table (`local_decisions`). During an outage the setting applies at once if too few voters
@@ -44,20 +44,26 @@ from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import Verdict, undecided
 
 LOCAL_DECISION_SECONDS: Final = 0.400
-"""This much of a check's deadline is kept for deciding without the cluster, which may flush a slow
-disk several times."""
+"""Reserve up to this much of a check's deadline for deciding locally, which may flush a slow disk several times."""
 
 
-DEGRADED_KEPT: Final = 10_000  # triplets whose degraded answers `explain` can count
-CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)  # errors of the node, not of the request
-INSTANCES_KEPT: Final = 10_000  # SMTP transactions whose header is remembered; they take seconds
+DEGRADED_KEPT: Final = 10_000
+"""The node counts the degraded verdicts of this many triplets, for `explain`."""
+CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)
+"""These errors mean that the node cannot decide at present, although the request may be valid."""
+INSTANCES_KEPT: Final = 10_000
+"""The node remembers for this many SMTP transactions which recipient has got the header."""
 VERDICTS_KEPT: Final = (
     4_096  # of each kind; equal ones are shared, because making one costs as much as packing its check
 )
-FRESH_SECONDS: Final = 1.0  # the greatest age of settings that exempt mail from the check
-OUTAGE_SHARE: Final = 1 / 3  # of its deadline that an outage must have lasted before a check does not wait
-LOCAL_SHARE: Final = 0.2  # of its deadline that is kept at most for a decision by this node
-LEAST_SECONDS: Final = 0.001  # passed on when the deadline is over, so that the node reports that
+FRESH_SECONDS: Final = 1.0
+"""Settings that are older than this are read again before they may exempt a mail."""
+OUTAGE_SHARE: Final = 1 / 3
+"""A check always waits for the cluster until the outage has lasted for this share of the check's deadline."""
+LOCAL_SHARE: Final = 0.2
+"""Reserve at most this share of a check's deadline for deciding locally."""
+LEAST_SECONDS: Final = 0.001
+"""A call whose time is already over gets this deadline, so that the node itself reports the timeout."""
 
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Receives a verdict, or the `Rejected` of a request that can never be checked."""
@@ -70,12 +76,15 @@ _WITHOUT_WAIT: Final = {
 
 
 def seconds_until(end: float) -> float:
-    """The deadline of a call that must be over at `end`."""
+    """Return the seconds that are left until `end`, as the deadline for a call."""
     return max(LEAST_SECONDS, end - time.monotonic())
 
 
 class Decider:
-    """Decides about requests. Thread: any; an `end` is a moment of `time.monotonic()`."""
+    """Gets a verdict for each request, from the cluster or from this node's own table.
+
+    Any thread may call it. The argument `end` is the moment of `time.monotonic()` at which a check's deadline is over.
+    """
 
     def __init__(
         self,
@@ -100,7 +109,7 @@ class Decider:
         self._read_at = 0.0
         self._degraded: OrderedDict[bytes, int] = OrderedDict()
         self.headers: OrderedDict[str, bytes] = OrderedDict()
-        """SMTP instance -> id of the request whose recipient has the message's header."""
+        """Maps each SMTP instance to the id of the request that has got the message's header."""
         self.known: SettingsRevision | None = None
         """The newest settings that this node has used."""
         self.degraded: dict[Action, int] = {PASS: 0, DEFER: 0}
@@ -130,7 +139,7 @@ class Decider:
             self._propose(request, on_verdict, end)
 
     def submit_many(self, checks: Sequence[tuple[CheckRequest, OnVerdict]], end: float) -> None:
-        """`submit` for each. Those that go straight to the cluster travel together."""
+        """Submit several checks. Those that can go straight to the cluster are sent in one batch."""
         current = self.known
         together = []
         is_direct = current is not None and current.replicate and not current.settings.inherited
@@ -150,7 +159,7 @@ class Decider:
             self.propose_many(current, commands, ids, on_results, end)
 
     def without_unmerged(self, commands: list[bytes | None]) -> list[bytes | None]:
-        """The commands, with None for those whose triplet may have a record on this node that must be merged first."""
+        """Return the commands, with None in place of each that may have to wait for the merge of a local record."""
         if (local := self._local) is None or not local.may_have_records:
             return commands
         return [None if each is None or local.may_have(each[KEY_AT]) else each for each in commands]
@@ -158,7 +167,7 @@ class Decider:
     # --- settings
 
     def fresh_settings(self) -> SettingsRevision:
-        """Return the settings for a check that they may exempt, and read them anew if they are stale.
+        """Return the settings for a check that they may exempt, and read them again if they are stale.
 
         An exempt check is not submitted, so no answer of the cluster would bring newer settings.
         """
@@ -168,11 +177,11 @@ class Decider:
 
     @property
     def is_stale(self) -> bool:
-        """True if `fresh_settings` would read."""
+        """True if the settings were last read more than `FRESH_SECONDS` ago."""
         return time.monotonic() > self._read_at + FRESH_SECONDS
 
     def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
-        """The settings in the tables. Raises `Unavailable`, `OutcomeUnknown`, `StorageRefusal`."""
+        """Read the settings from the tables. Raises `Unavailable`, `OutcomeUnknown` or `StorageRefusal`."""
         return self._host.query(
             NAME,
             lambda tables, _: self._adopt(read_settings(tables), tables),
@@ -181,7 +190,7 @@ class Decider:
         )
 
     def refresh_settings(self, *, is_brief: bool = False) -> SettingsRevision:
-        """Read the settings in this node's tables; if the node cannot read, the last known ones, or the defaults."""
+        """Read the settings from this node's tables. If that fails, return the last known ones, or the defaults."""
         self._read_at = time.monotonic()
         try:
             return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
@@ -189,7 +198,7 @@ class Decider:
             return self.known or SettingsRevision(0, {})
 
     def _learn(self, current: SettingsRevision) -> SettingsRevision:
-        """`_adopt` settings that came as the answer to a check."""
+        """Adopt the newer settings with which a check was answered, and return them."""
         if (known := self.known) is not None and known.revision == current.revision:
             return known
         try:
@@ -215,12 +224,12 @@ class Decider:
 
     def _on_cluster_changed(self, index: int) -> None:
         if self.known is not None and not self.known.has_aliases:
-            self.refresh_settings()  # Does not wait: this is the tick thread.
+            self.refresh_settings()  # This runs on the tick thread, so the read does not wait.
 
     # --- by the cluster
 
     def _cluster_seconds(self, current: SettingsRevision, deadline: float) -> float:
-        """The seconds of `deadline` for which the cluster is waited for.
+        """Return how many seconds of its `deadline` a check waits for the cluster.
 
         A check is submitted even if waiting is of no use. Its answer then comes from the tick thread like any other, so
         that a callback which submits the next check does not recurse.
@@ -239,7 +248,10 @@ class Decider:
     def _propose(
         self, request: CheckRequest, on_verdict: OnVerdict, end: float, error: RaftclusterError | None = None
     ) -> None:
-        """Submit to the cluster. `error`: this node's record of the triplet could not be merged."""
+        """Submit a check to the cluster.
+
+        If `error` is given, this node's record of the triplet could not be merged, and `on_unavailable` applies.
+        """
         on_result = partial(self.on_result, request, on_verdict, end)
         if error is None:
             try:
@@ -258,7 +270,7 @@ class Decider:
         on_results: BatchCompletion,
         end: float,
     ) -> None:
-        """Submit commands to the cluster. `on_results` also gets the error of a node that takes none."""
+        """Submit commands to the cluster. If the node refuses them, `on_results` gets that error for each."""
         try:
             seconds = self._cluster_seconds(current, seconds_until(end))
             submit_many(self._host, NAME, commands, on_results, ids=ids if any(ids) else None, deadline=seconds)
@@ -284,7 +296,7 @@ class Decider:
                 self._allowed_clients.drop(request.network)
             on_verdict(self._verdict(request, outcome), None)
             if self._allowed_clients.due:
-                self._allowed_clients.refresh()  # Does not wait: this is the tick thread.
+                self._allowed_clients.refresh()  # This runs on the tick thread, so the read does not wait.
         else:  # The check was made under older settings than these.
             _, revision, changes = result
             request.renew(self._learn(SettingsRevision(revision, changes)))
@@ -350,7 +362,7 @@ class Decider:
         ids: Sequence[bytes | None],
         results: list[Value],
     ) -> list[Verdict | None]:
-        """The verdicts for the results of a batch; None for a result that needs `on_result`."""
+        """Return the verdicts for the results of a batch, with None for each result that `on_result` must handle."""
         verdicts: list[Verdict | None] = []
         deferrals: tuple[dict[bytes, Verdict], ...] = ({}, {})  # First attempts in one entry have equal results.
         is_same_text = "%r" not in current.settings.text
@@ -366,7 +378,7 @@ class Decider:
                     shared[result] = verdict
             verdicts.append(verdict)
         if self._allowed_clients.due and any(verdicts):
-            self._allowed_clients.refresh()  # Does not wait: this is the tick thread.
+            self._allowed_clients.refresh()  # This runs on the tick thread, so the read does not wait.
         return verdicts
 
     def _verdict(self, request: CheckRequest, outcome: CheckOutcome) -> Verdict:
@@ -405,7 +417,7 @@ class Decider:
         return verdict
 
     def degraded_of(self, key: bytes) -> int:
-        """The number of degraded verdicts about a triplet since the start; of the last `DEGRADED_KEPT` triplets."""
+        """Return how many degraded verdicts this node has given about a triplet, as far as it remembers."""
         with self._lock:
             return self._degraded.get(key, 0)
 

@@ -46,15 +46,20 @@ SPF_REPEATED: Final = 10_000
 """At least this many SMTP transactions are remembered as checked twice. A transaction lasts only seconds."""
 
 
-DNS_SHARE: Final = 0.5  # of the time that a check has left; the cluster needs the rest
-_END_STEP_SECONDS: Final = 0.05  # Checks that travel together share the earliest end, so theirs differ by less.
+DNS_SHARE: Final = 0.5
+"""DNS may take this share of the time that a check has left. The cluster needs the rest."""
+_END_STEP_SECONDS: Final = 0.05
+"""The checks of a batch share the earliest of their deadlines, so those may differ by at most this much."""
 _CLIENTS_KEPT: Final = 16_384
 CORRESPONDENT: Final = "correspondent"
 _PASSED: Final = Verdict(action=PASS, reason=SPF)
 
 
 class DnsChecks:
-    """The `Decider`, with look-ups before and after it. Thread: any; an `end` is a moment of `time.monotonic()`."""
+    """Adds DNS look-ups before and after the decision of the `Decider`.
+
+    Any thread may call it. Each `end` is a moment of `time.monotonic()`.
+    """
 
     def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
         """`exempt` makes the verdict for a reason."""
@@ -65,7 +70,7 @@ class DnsChecks:
         self._ready: list[tuple[CheckRequest, OnVerdict, float]] = []
         """Checks that DNS has answered for, until they are submitted together."""
         self._pool_of: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], str | None]] | None = None
-        """`_pool_after_pass` under these settings, with a cache."""
+        """The settings that were used last, and a cached `_pool_after_pass` for them."""
         self._repeated = (set[int](), set[int]())
         """Hashes of the SMTP instances that took a second command, in two sets of which the first is the newer.
 
@@ -74,7 +79,7 @@ class DnsChecks:
         """
 
     def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
-        """See `Decider.submit`."""
+        """Decide as `Decider.submit` does, and ask DNS wherever it can change the verdict."""
         if (exemption := request.exemption) is None:
             [pool] = self.pools(request.current, [request.mail])
             if pool:
@@ -98,7 +103,10 @@ class DnsChecks:
         self.lookups.ask(exemption.question, seconds_until(end) * DNS_SHARE, on_facts)
 
     def pools(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[str | None]:
-        """For each mail the `pool` of its first command, or empty; None if a deferral needs `review`. Never waits."""
+        """Return the SPF pool of each mail, as far as the compiled SPF records show it. This never waits.
+
+        An empty text means that the mail has no pool. None means that a deferral of the mail still needs a `review`.
+        """
         if current.settings.spf == "off":
             return [""] * len(mails)
         cached = self._pool_of
@@ -125,7 +133,7 @@ class DnsChecks:
         return pools
 
     def exemption(self, reason: str, settings: Settings, mail: Mail) -> ConditionalExemption | None:
-        """The exemption of an unsuspicious client or an allowed sender; None if DNS cannot be asked."""
+        """Return the exemption with the DNS question that may overturn it, or None if DNS cannot be asked."""
         question = self._question(settings, mail, spf=reason != UNSUSPICIOUS, dnsbl=reason == UNSUSPICIOUS)
         return None if question is None else ConditionalExemption(reason, question)
 
@@ -144,7 +152,10 @@ class DnsChecks:
         return answers.get()
 
     def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
-        """The question for these look-ups; None if the first of them cannot be made."""
+        """Return the question for the wanted look-ups, or None if it cannot be asked.
+
+        If both are wanted, the block lists are asked only if SPF can be looked up.
+        """
         nameservers = self.lookups.nameservers
         local, domain = _spf_sender(mail) if spf and settings.spf != "off" else ("", "")
         zones = settings.dnsbl_zones() if dnsbl else []
@@ -189,7 +200,7 @@ class DnsChecks:
         verdict: Verdict | None,
         error: RaftclusterError | None,
     ) -> None:
-        """Find the final verdict after the decider's."""
+        """Ask DNS if it may change the decider's verdict, and pass the final verdict to `on_final`."""
         if verdict is not None and is_open_deferral(verdict):
             self.review_deferral(request.current, request.mail, lambda: request, on_final, end, verdict)
         else:
@@ -329,7 +340,7 @@ def spf_pool(mail: Mail, facts: DnsFacts) -> str:
 def _pool_after_pass(
     nameservers: Nameservers, current: SettingsRevision, client: str, name: str | None, spf: SpfResult
 ) -> str | None:
-    """See `DnsChecks.pools`. The cases are those of `review`."""
+    """Return the item of `DnsChecks.pools` for a client that passes SPF. The cases mirror `review_deferral`."""
     settings = current.settings
     mail = Mail(client, name, "", "", None)
     facts = DnsFacts(spf)

@@ -29,16 +29,16 @@ GENERIC_NAME: Final = "the client has a generic name, as of an access line or a 
 TEXT: Final = files("raftcluster.mail.greylist").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)
 ROLES: Final = tuple(f"{each}@".encode() for each in _FILE["roles"]["local_parts"])
-"""Beginnings of recipients."""
+"""A recipient that begins with one of these is a role address."""
 PROVIDER_NAMES: Final = tuple(f".{name}" for each in _FILE["providers"].values() for name in each["names"])
-"""Ends of client names."""
+"""A client whose verified name ends with one of these belongs to a large provider."""
 PROVIDER_DOMAINS: Final[tuple[str, ...]] = tuple(name for each in _FILE["providers"].values() for name in each["spf"])
 """Domains whose SPF records have the providers' address ranges."""
 _PROVIDER_RECORDS: Final = tuple(f".{each}" for each in PROVIDER_DOMAINS)
 
 
 def built_in_exemption(settings: Settings, client_name: str | None, recipient: bytes) -> str:
-    """ROLE, PROVIDER, or empty. `recipient` is in normal form."""
+    """Return `ROLE` or `PROVIDER` if the mail is exempt, and otherwise an empty text. `recipient` is in normal form."""
     if settings.exempt_roles and recipient.startswith(ROLES):
         return ROLE
     if settings.exempt_providers and client_name and client_name.lower().endswith(PROVIDER_NAMES):
@@ -52,7 +52,7 @@ def is_provider_record(domain: str) -> bool:
 
 
 def suspicion(client_name: str | None, client: str) -> str:
-    """NO_NAME, GENERIC_NAME, or empty for the name of a mail server."""
+    """Return why a client is suspicious, or an empty text if it has the name of a mail server."""
     if not client_name or client_name == "unknown":
         return NO_NAME
     return GENERIC_NAME if is_generic_name(client_name, client) else ""

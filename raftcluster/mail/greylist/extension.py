@@ -37,14 +37,14 @@ _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited
 
 
 class DecisionLog(Protocol):
-    """Is told every verdict, with its mail and the source of the check. It must not block."""
+    """Receives every verdict, with its mail and the source of the check. It must not block."""
 
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None: ...
     def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None: ...
 
 
 class GreylistExtension(Extension, Rewindable):
-    """Has `greylist` once it is open."""
+    """Adds the greylist to a node. The attribute `greylist` exists once the extension is open."""
 
     name = "greylist"
     calls = CALLS

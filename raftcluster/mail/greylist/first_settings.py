@@ -1,4 +1,4 @@
-"""The first revision of the greylist's settings, which the founder makes as `init` was told.
+"""Makes the first revision of the greylist's settings on the founding node, from the options of `init`.
 
 With `lab`, it has `lab` on; programs rely on that. With `two_hosts`, each host greylists while the other is down.
 """
@@ -18,7 +18,7 @@ from raftcluster.membership.node_record import TWO_HOSTS
 
 
 class FirstSettings(Background):
-    """Makes that revision on the founder unless there is one, as soon as there is a leader. `facts` is node.json."""
+    """Makes the first revision as soon as there is a leader, unless one exists. `facts` is the content of node.json."""
 
     def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:
         self._greylist = greylist
@@ -40,7 +40,7 @@ class FirstSettings(Background):
     def _step(self) -> None:
         reason = ", ".join(self._reasons)
         with suppress(Rejected):  # Another revision came first, or the node has stopped.
-            # A founder that restarts needs no quorum to know, and its `close` must not wait for one.
+            # The local read comes first, so that a restarted founder does not wait for a quorum and delay `close`.
             if self._greylist.settings_revision(consistency="local"):
                 return
             if not self._greylist.settings_revision(consistency="linearizable"):

@@ -13,7 +13,8 @@ from functools import lru_cache
 from typing import Final
 
 _LABEL_CHARACTERS: Final = 63
-_FOREIGN_CHARACTERS: Final = 63  # in all labels together: Punycode takes quadratic time
+_FOREIGN_CHARACTERS: Final = 63
+"""A domain with more non-ASCII characters than this is not encoded, because Punycode takes quadratic time."""
 _DOMAIN_CHARACTERS: Final = 255
 
 
@@ -29,7 +30,7 @@ def _encoded(domain: str) -> str:
     compatible = unicodedata.normalize("NFKC", domain)  # One character may become 18.
     if len(compatible) > _DOMAIN_CHARACTERS:
         return domain.lower()
-    lower = "".join(map(str.lower, compatible))  # One by one, so that no sigma is final.
+    lower = "".join(map(str.lower, compatible))  # Lowering each character alone avoids the Greek final sigma.
     normal = unicodedata.normalize("NFC", lower).replace("\N{IDEOGRAPHIC FULL STOP}", ".")
     if len(normal) - len(normal.encode("ascii", "ignore")) > _FOREIGN_CHARACTERS:
         return domain.lower()

@@ -69,7 +69,7 @@ def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables,
 
 
 class InheritedRecords:
-    """The look-up for checks. Thread: any."""
+    """Looks up mails among the records of the previous greylister. Any thread may call it."""
 
     def __init__(self, host: Host, call_soon: Callable[[Callable[[], None]], None]) -> None:
         """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""

@@ -23,10 +23,13 @@ from raftcluster.mail.greylist.machine.rules import (
     to_bytes,
 )
 
-SQLGREY_NONE: Final = b"-undef-"  # for the parts that a sender lacks
+SQLGREY_NONE: Final = b"-undef-"
+"""sqlgrey stores this text in place of a part that the sender's address lacks."""
 _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
-_PART_BYTES: Final = 256  # of addresses that patterns look at: SMTP allows no more, and the cost is bounded
-_PATTERN_PARTS: Final = 100  # of a recipient that becomes a pattern, a word counting as 4 more bytes: compiling is slow
+_PART_BYTES: Final = 256
+"""Patterns look at only this many bytes of an address, which bounds their cost. SMTP allows no more."""
+_PATTERN_PARTS: Final = 100
+"""A longer recipient is not turned into a pattern, because compiling is slow. Each word counts as 4 more bytes."""
 _NUMBER: Final = re.compile(rb"\b\d+\b")
 _TAG: Final = re.compile(rb"[0-9a-z]{10}")
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]+")
@@ -42,7 +45,7 @@ class _Attempt(NamedTuple):
 
 
 class KeyScheme(NamedTuple):
-    """One way to make keys."""
+    """The way in which one greylister makes its keys, with the network widths that it used."""
 
     name: str
     network4: int
@@ -73,7 +76,7 @@ def inherited_key(*parts: bytes) -> bytes:
 
 
 def _triplet_keys(mail: _Attempt) -> list[bytes]:
-    """An ordinary triplet of a wider network."""
+    """Return the key of the mail's ordinary triplet, at the previous greylister's network width."""
     return [key_of(pack_triplet(mail.network, normal_sender(mail.sender), normal_recipient(mail.recipient)))]
 
 
@@ -148,7 +151,7 @@ def _sqlgrey_local(local: bytes, recipient: bytes) -> bytes:
 
 
 def _rspamd_keys(mail: _Attempt) -> list[bytes]:
-    """rspamd puts `<>` for a sender that it cannot parse, as version 3.4 cannot one in UTF-8."""
+    """Return rspamd's keys for a mail. Version 3.4 cannot parse a sender in UTF-8, and uses `<>` in its place."""
     senders = [mail.sender] if mail.sender.isascii() else [mail.sender, b"<>"]
     return [inherited_key(_rspamd_hash(each + mail.recipient + mail.network.partition(b"/")[0])) for each in senders]
 

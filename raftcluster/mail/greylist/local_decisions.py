@@ -50,14 +50,22 @@ from raftcluster.mail.greylist.request import CheckRequest
 
 log = logging.getLogger("raftcluster.greylist")
 
-KEPT_MAX: Final = 1_000_000  # records, some 500 MB; beyond it new triplets are deferred and not stored
-GROUP: Final = 256  # decisions in one write
-WAITING_MAX: Final = 10_000  # waiting jobs; beyond it mail is deferred at once
-RETRY_SECONDS: Final = 1.0  # between two attempts to merge
-WANTED_SECONDS: Final = 0.05  # between two attempts while a check waits for the merge
-BATCH_BYTES: Final = 96 * limits.KIB  # of records in a merge
-CLEAN_ROWS: Final = 64  # checked for expiry per idle second; else twice as many as were added
-REPEATED_MAX: Final = 10_000  # SMTP transactions whose answers are kept for repetitions; they take seconds
+KEPT_MAX: Final = 1_000_000
+"""The node keeps at most this many records, about 500 MB. Further new triplets are deferred and not stored."""
+GROUP: Final = 256
+"""Up to this many decisions share one write to the disk."""
+WAITING_MAX: Final = 10_000
+"""At most this many jobs wait for the thread. Further mail is deferred at once."""
+RETRY_SECONDS: Final = 1.0
+"""This much time passes between two attempts to merge."""
+WANTED_SECONDS: Final = 0.05
+"""While a check waits for a merge, only this much time passes between two attempts."""
+BATCH_BYTES: Final = 96 * limits.KIB
+"""A merge command is full when its rows have reached this size."""
+CLEAN_ROWS: Final = 64
+"""An idle thread checks this many rows for expiry each second. A busy one checks twice as many as it adds."""
+REPEATED_MAX: Final = 10_000
+"""The outcomes of this many requests are kept, so that a repetition in an SMTP transaction gets the same answer."""
 
 STORE_ERRORS: Final = (Unavailable, OutcomeUnknown, Refusal)
 """Errors of the node and of its own store, whatever the request."""
@@ -93,7 +101,7 @@ class _Batch(NamedTuple):
 
 
 class LocalDecisions(Background):
-    """The node's own decisions, and the worker that makes and merges them."""
+    """Makes this node's own decisions on a background thread, and merges their records into the cluster's tables."""
 
     def __init__(self, host: Host, rows: Rows, node: bytes, clock: LocalClock) -> None:
         super().__init__("greylist", first_pause=RETRY_SECONDS)
@@ -109,14 +117,14 @@ class LocalDecisions(Background):
             "clients": self._clients,
             "aliases": self._aliases,
         }
-        """By the command that merges their rows, in the order of merging."""
+        """Maps each merge command to the table whose rows it merges, in the order of merging."""
         self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch] = SimpleQueue()
         self._lock = threading.Lock()
         self._troubles = QuietLog(log)
-        # Only the worker uses what follows.
+        # Only the background thread uses the following attributes.
         self._merging = False
         self._wanted: list[_MergeFirst] = []
-        """Triplets to merge first."""
+        """Checks wait for these triplets, so they are merged first."""
         self._repeated: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
         """Outcomes by request id."""
         self._time = ClockReading(now=0, certain=0)
@@ -129,7 +137,7 @@ class LocalDecisions(Background):
         return len(self._records)
 
     def decide(self, request: CheckRequest, on_decided: OnDecided) -> None:
-        """Decide about a request. Calls `on_decided` once, on the worker's thread or before returning."""
+        """Decide about a request. `on_decided` is called once, on the background thread or before this returns."""
         if not self._start(_Decide(request, on_decided)):
             on_decided(None)
 
@@ -174,13 +182,13 @@ class LocalDecisions(Background):
         request.prefer_allowed(allow)
 
     def close(self) -> None:
-        """Answer waiting requests and end the worker. Records stay on the disk. Idempotent."""
-        with self._lock:  # No request is queued after the worker's last look.
+        """Answer the waiting requests and end the thread. The records stay on the disk. A second call does nothing."""
+        with self._lock:  # The lock ensures that no request is queued after the thread has emptied the queue.
             self._closed.set()
         super().close()
 
     def _start(self, job: _Decide | _MergeFirst | None = None) -> bool:
-        """Queue a job, and start the worker if necessary. False when that is impossible."""
+        """Queue a job, and start the thread if necessary. Return False if that is impossible."""
         with self._lock:
             if self._closed.is_set() or self._jobs.qsize() >= WAITING_MAX:
                 return False
@@ -197,7 +205,7 @@ class LocalDecisions(Background):
         self._jobs.put(job)
         self.wake()
 
-    # --- worker
+    # --- on the background thread
 
     def _step(self) -> float:
         requests, has_merge_failed = self._take_jobs()
@@ -265,7 +273,8 @@ class LocalDecisions(Background):
                 self._repeated[name] = outcome
                 if len(self._repeated) > REPEATED_MAX:
                     self._repeated.popitem(last=False)
-        except (RaftclusterError, ValueError, cut_short) as error:  # Also a damaged row in the cluster's tables.
+        # The last two errors come from a damaged row in the cluster's tables.
+        except (RaftclusterError, ValueError, cut_short) as error:
             self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
         finally:
             for job, answer in zip(jobs, answers, strict=True):
@@ -423,7 +432,7 @@ class LocalDecisions(Background):
         return None
 
     def _on_merge_result(self, job: _Batch) -> bool:
-        """True if the merge has failed."""
+        """Delete the merged rows, and resume the checks that wait for them. Return True if the merge has failed."""
         table, rows, _, error = job
         self._merging = False
         if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A repetition would be rejected, too.
@@ -472,7 +481,7 @@ class _Group:
         self.clients: dict[bytes, ClientRecord] = {}
         self.aliases: dict[bytes, LocalAlias] = {}
         self.outcomes: dict[bytes | None, CheckOutcome] = {}
-        """By request id."""
+        """The outcomes of the group's checks, by request id."""
 
     def client(self, key: bytes) -> tuple[int, ClientRecord | None]:
         """Since when the node counts the client by itself, and the client's record."""

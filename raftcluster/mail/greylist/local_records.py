@@ -82,7 +82,7 @@ class LocalRecord(NamedTuple):
     """A triplet's record that this node keeps by itself."""
 
     began: int
-    """The cluster time since which it does."""
+    """The cluster time since which the node has kept this record."""
     record: Record
 
     @property
@@ -139,9 +139,9 @@ R = TypeVar("R", bound=_Row)
 
 
 class LocalTable(Generic[R]):
-    """One of the tables. Every method may raise what its rows raise.
+    """One of the node's own tables. Every method may raise the errors of the node's store.
 
-    Thread: that of `local_decisions`; others may call `len`, `may_have` and `find`.
+    It belongs to the thread of `local_decisions`. Other threads may call `len`, `may_have` and `find`.
     """
 
     def __init__(self, rows: Rows, prefix: bytes, decode: Callable[[bytes, bytes], R]) -> None:
@@ -149,7 +149,7 @@ class LocalTable(Generic[R]):
         self.prefix = prefix
         self._decode = decode
         self._keys: dict[bytes, None] | None = None if rows.begun else {}
-        """None until they have been read."""
+        """The keys of all rows, or None until they have been read from the disk."""
         self._unchecked: list[bytes] = []
         """Keys that `remove_expired` has not come to yet."""
 
@@ -178,7 +178,7 @@ class LocalTable(Generic[R]):
         return self._keys
 
     def read(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, R]]:
-        """(key, row, value) for each of these keys that has a row. Deletes damaged rows."""
+        """Yield (key, row, value) for each of these keys that has a row. Damaged rows are deleted."""
         for key in keys:
             row = self._rows.get(self.prefix + key) if key in self.keys else None
             if row is None:
@@ -233,9 +233,12 @@ class Applied:
         self.current = read_settings(tables)
         self.now = now
         self.records: dict[bytes, tuple[int, Record | None]] = {}
-        """By key: see `living_record`."""
+        """The result of `living_record` for each triplet's key."""
         self.clients: dict[bytes, tuple[int, ClientRecord | None]] = {}
-        """By key: see `living_client`. Of hinted checks, and of all while triplets are not shared."""
+        """The result of `living_client` for each client's key.
+
+        Only clients that are believed to be allowed are looked up, unless the node counts all clients by itself.
+        """
         self.related: dict[CheckRequest, Related] = {}
         tombstones = ActiveTombstones(tables, now)
         for request, own in requests.items():

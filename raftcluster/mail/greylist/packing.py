@@ -1,4 +1,4 @@
-"""Usual mail as commands and request ids, a list at a time. A mail is usual if it is valid and nothing may exempt it.
+"""Packs lists of usual mail into commands and request ids. A mail is usual if it is valid and nothing may exempt it.
 
 `CheckPacker` is a component of the compiled extension, in `packing.pxi`. There it makes no `CheckRequest`: it reads
 IPv4 addresses and most senders itself, and asks the `Screen` once about each other client, name and recipient.
@@ -72,7 +72,7 @@ class Screen:
         return pool.encode(), not pool and must_wait_longer(name), not depends_on_address(name)
 
     def sender(self, sender: str | bytes) -> tuple[bytes, bytes, bytes] | None:
-        """The normal form, the plain one, and the service."""
+        """Return the sender's normal form, its `plain_sender` form, and its `service_of` form."""
         normal = normal_sender(sender)
         if self.index.has_sender(normal):
             return None
@@ -97,7 +97,7 @@ class Screen:
 
 @kernel
 class CheckPacker:
-    """Packs under settings without former widths. Thread: any."""
+    """Packs mails into commands, under settings that have no former network widths. Any thread may call it."""
 
     def __init__(self, node_id: str, node: bytes, screen: Screen, constants: Format) -> None:
         """`node` is the label of `node_id` in records."""

@@ -20,8 +20,10 @@ LOG_GAP_BYTES: Final = 256 * MIB
 """Postfix's log may go on this long without a line end, because a rotation can leave a hole of zeros."""
 
 
-READ_BYTES: Final = 64 * limits.KIB  # at once; no line of Postfix is longer
-QUEUED_MAX: Final = 100_000  # messages whose delivery is awaited
+READ_BYTES: Final = 64 * limits.KIB
+"""This much of the log is read at once. No line of Postfix is longer."""
+QUEUED_MAX: Final = 100_000
+"""The reader remembers at most this many messages that are still in Postfix's queue."""
 
 _LINE: Final = re.compile(rb"[^\[]*?(?<!\S)(\S+ +[^\s/]+)(?:/[\w-]+)*/(\w+)\[\d+\]: (\w+): (.*)")
 _FROM: Final = re.compile(rb"from=<(.*?)>, size=")

@@ -21,7 +21,7 @@ FILE: Final = "provider-ranges"
 
 
 def renew(lists: GreylistLists, lookups: Lookups, author: str, reason: str) -> dict[str, Value]:
-    """See `Greylist.renew_exemptions`."""
+    """Fetch the providers' ranges and store them in the lists. `Greylist.renew_exemptions` describes the result."""
     found, problems = lookups.ranges(PROVIDER_DOMAINS)
     if not found:
         raise Unavailable(

@@ -37,10 +37,14 @@ from raftcluster.mail.greylist.machine.rules import Triplet, key_of, triplet_of
 Format = Literal["jsonl", "csv"]
 MAGIC: Final = "raftcluster-greylist"
 VERSION: Final = 1
-LINE_CHARACTERS: Final = 16 * limits.ADDRESS_BYTES  # no record is longer, even if all of it is escaped
-FAULTS_NAMED: Final = 100  # wrong lines of one file; more are only counted
-BATCH_ROWS: Final = 500  # per command: `machine.record_merge.ROWS_MAX`
-BATCH_BYTES: Final = 96 * core_limits.KIB  # of packed records per command
+LINE_CHARACTERS: Final = 16 * limits.ADDRESS_BYTES
+"""The line of a record is at most this long, even if all of it is escaped."""
+FAULTS_NAMED: Final = 100
+"""An import names this many wrong lines of a file, and only counts further ones."""
+BATCH_ROWS: Final = 500
+"""One command imports at most this many records, which is the limit `machine.record_merge.ROWS_MAX`."""
+BATCH_BYTES: Final = 96 * core_limits.KIB
+"""An import command is full when its packed records have reached this size."""
 
 _HEADER: Final = (MAGIC, *"node time_ms network4 network6".split())
 _COLUMNS: Final = tuple("key network sender recipient first_ms last_ms expires_ms passed counters".split())
@@ -61,7 +65,7 @@ _GUARD: Final = re.compile(r"""(?:^|(?<=;))'(?=['" ]*+[=+@-])""")
 Row = tuple[bytes, bytes]
 """A key and a packed record."""
 Put = Callable[[list[list[Value]], list[Value] | None], list[int]]
-"""`Records.put`."""
+"""The signature of `Records.put`, which merges a batch of records into the cluster's."""
 
 
 def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
@@ -139,7 +143,7 @@ def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None) -> dict[str,
 
 
 def shown(key: bytes, row: bytes) -> dict[str, Value]:
-    """A record as in JSON Lines."""
+    """Return a record as a dictionary, with the keys that it has in JSON Lines."""
     return dict(zip(_COLUMNS, _fields(key, row), strict=True))
 
 

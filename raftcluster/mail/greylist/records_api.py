@@ -31,13 +31,16 @@ from raftcluster.mail.greylist.machine.selection import KINDS, TRIPLET, Selectio
 from raftcluster.mail.greylist.machine.tombstones import read_tombstone
 from raftcluster.mail.greylist.record_file import Format, exported, loaded
 
-LOOK_ROWS: Final = 250  # per read, which holds up checks for about a millisecond
+LOOK_ROWS: Final = 250
+"""One read matches this many rows against a selection, which holds up checks for about a millisecond."""
 HINTED_ROWS: Final = 2_000
 """One read looks at this many rows if it need not decode the addresses in most of them."""
-PAGE_BYTES: Final = 1 * limits.MIB  # of packed records in a page
+PAGE_BYTES: Final = 1 * limits.MIB
+"""A page is full when its packed records have reached this size."""
 SWEEPS_AT_ONCE: Final = 8
 """This many sweeps share the cost of a log entry, and hold up checks for some milliseconds each."""
-SWEEP_SECONDS: Final = 60.0  # the default deadline of `forget`: 1 M records take some seconds
+SWEEP_SECONDS: Final = 60.0
+"""The default deadline of `forget`. A million records take some seconds."""
 
 
 class Records:
@@ -323,7 +326,7 @@ def _rows_of_a_read(selection: Selection | None) -> int:
 
 
 def _spellings(named: dict[str, str | None]) -> list[dict[str, str | None]]:
-    """`named`, and the same with other spellings of its domains: records have them as the client sent them."""
+    """Return `named` in every spelling of its domains, because records have the spelling that the client sent."""
     found = [named]
     for name, pattern in named.items():
         if isinstance(pattern, str):

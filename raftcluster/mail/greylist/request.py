@@ -31,7 +31,7 @@ from raftcluster.mail.greylist.machine.rules import (
 from raftcluster.mail.greylist.machine.settings import SettingsRevision, Waits
 
 SPF_POOL: Final = b"spf:"
-"""Precedes a pool from SPF where it stands for the client."""
+"""A pool from SPF has this prefix in an alias, which keeps it apart from a pool that comes from a host name."""
 
 
 class CheckRequest:
@@ -43,13 +43,13 @@ class CheckRequest:
     """
 
     command: bytes
-    """For `GreylistMachine.apply`."""
+    """The packed check, as `GreylistMachine.apply` takes it."""
     hinted: bool
-    """The command has the flag `CLIENT`."""
+    """True if the node believes that the client is allowed, so that the command has the flag `CLIENT`."""
     aliases: bytes
-    """Packed; empty until their feature is enabled."""
+    """The packed aliases of the mail. There are none until their feature is enabled."""
     triplet: bytes
-    """As a record has it."""
+    """The packed triplet as a record stores it. It is empty under the setting `privacy`."""
     is_access_line = False
     """The command has the flag `ACCESS_LINE`. Set with the aliases."""
     is_authentic = False
@@ -118,7 +118,7 @@ class CheckRequest:
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
 
     def prefer_allowed(self, allow: Callable[[bytes], bool]) -> None:
-        """Make the command again, for a network of any width that `allow` knows besides."""
+        """Make the command again, and also count as allowed each network for which `allow` returns True."""
         if (known := self._allow) is not None:
             self._allow = lambda network: known(network) or allow(network)
             self.renew(self.current)
@@ -153,7 +153,7 @@ class CheckRequest:
         pool = pool_of(mail.client_name, self.client) if mail.client_name else ""
         if not pool and mail.client_name and must_wait_longer(mail.client_name):
             self.is_access_line = True
-        # Bots have no verified name, or a generic name. A caller that gives none at all does not know.
+        # Bots have the name `unknown`, or a generic name. A missing name only means that the caller does not know it.
         may_pass = self.sender and not self._must_wait and (pool or mail.pool or not mail.client_name)
         sender = service = self.sender
         _, recipient, domain, mailbox, has_spellings = self._forms

@@ -44,7 +44,7 @@ class WorkerGreylist(RemoteGreylist):
     def __init__(self, worker: StreamClient) -> None:
         super().__init__(worker)
         self._last: tuple[Value, Verdict | None] = ([], None)
-        """The last answer and its verdict, since all first attempts at one time have the same."""
+        """The last answer and its verdict are kept for reuse, because first attempts at one time get equal answers."""
 
     def check(
         self,
@@ -219,7 +219,10 @@ class WorkerGreylist(RemoteGreylist):
         return sheet
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
-        """Raises `Rejected` for a malformed check, after which the node would close the connection of all calls."""
+        """Return the call for a check.
+
+        A malformed check raises `Rejected` here, because the node would close the connection that all calls share.
+        """
         try:
             deadline = max(float(deadline), 0.001)  # A caller's remaining time may be over.
         except (TypeError, ValueError):

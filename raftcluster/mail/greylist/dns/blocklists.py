@@ -1,4 +1,4 @@
-"""The answers of DNS block lists (RFC 5782). Pure."""
+"""Interprets the answers of DNS block lists (RFC 5782)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def entry_of(client: ClientAddress) -> str:
 
 
 def is_listing(addresses: Iterable[str]) -> bool:
-    """False for a refusal, and for the addresses of a list's domain that has been sold."""
+    """Return True if an answer lists the client. A refusal does not, nor does an address outside 127.0.0.0/8."""
     return any(each.startswith("127.") and not _REFUSAL.fullmatch(each) for each in addresses)
 
 

@@ -11,7 +11,7 @@ V = TypeVar("V")
 
 
 class Cache(Generic[K, V]):
-    """Thread: one, but any may call `get`."""
+    """A cache that drops its oldest entries when it is full. One thread owns it, but any thread may call `get`."""
 
     def __init__(self, most_bytes: int) -> None:
         self._entries: OrderedDict[K, tuple[float, V, int]] = OrderedDict()

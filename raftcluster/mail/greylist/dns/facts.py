@@ -1,4 +1,4 @@
-"""The questions and results of look-ups. Pure."""
+"""The questions and results of DNS look-ups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class DnsQuestion(NamedTuple):
     """The address whose domain's SPF record is evaluated; empty for none."""
     helo: str
     zones: Sequence[str]
-    """DNSBLs."""
+    """The zones of the block lists to ask."""
 
 
 class ConditionalExemption(NamedTuple):
@@ -37,7 +37,7 @@ class SpfResult(NamedTuple):
     named_as: Literal["", "host", "range"] = ""
     """The way in which the record names a client that passes. Empty if it might let any client pass, as `+all` does."""
     domains: tuple[str, ...] = ()
-    """The records that lead to that name: the sender's domain, then those that it includes."""
+    """The domains whose records led to the match. The sender's comes first, followed by those that it includes."""
 
 
 class CompiledSpf(NamedTuple):
@@ -46,7 +46,7 @@ class CompiledSpf(NamedTuple):
     starts: list[bytes]
     """Packed addresses in order. Each begins a range that ends before the next."""
     results: list[SpfResult | None]
-    """Of each range; None where the compiled terms do not decide."""
+    """The result for each range, or None where the compiled terms do not decide."""
     is_complete: bool
     """False if further answers would let more terms be compiled."""
 

@@ -32,11 +32,14 @@ class Nameservers(NamedTuple):
     """The servers that a node asks."""
 
     addresses: tuple[Server, ...]
-    """Empty for those of /etc/resolv.conf."""
+    """The servers that the operator has chosen. If there are none, those of /etc/resolv.conf are asked."""
 
     @classmethod
     def of(cls, given: str | Sequence[str] | None) -> Nameservers | None:
-        """Parse addresses, `system` or `none`; by default the environment's. None means no DNS. Raises `Rejected`."""
+        """Parse a list of addresses, or the word `system` or `none`. If nothing is given, read the environment.
+
+        Returns None if DNS is not to be used. Raises `Rejected` for an invalid address.
+        """
         subject = VARIABLE if given is None else "nameserver"
         if given is None:
             given = os.environ.get(VARIABLE, "").strip() or "system"

@@ -31,7 +31,7 @@ _REFUSED: Final = "refuses this node's questions with {} (ask through a resolver
 
 
 class Probes:
-    """Thread: the resolver's event loop; `troubles` any."""
+    """Tests the name servers and block lists. It runs on the resolver's loop, but any thread may call `troubles`."""
 
     def __init__(self, nameservers: Nameservers) -> None:
         self.resolver = CachingResolver(nameservers, self.test_servers)
@@ -40,12 +40,12 @@ class Probes:
         self._is_in_doubt = False
         self._testing: asyncio.Task[None] | None = None
         self._zones: dict[str, str] = {}
-        """Zone -> its problem in the last test, or empty."""
+        """Maps each zone to the problem that its last test has found, or to an empty text."""
         self._refusals: dict[str, tuple[float, str]] = {}
-        """Zone -> the time until which its last refusal counts, and the problem."""
+        """Maps each zone to the time until which its last refusal counts, and to the text of that problem."""
 
     def troubles(self, zones: Sequence[str]) -> dict[str, str]:
-        """Alarm code -> text."""
+        """Return the texts of the present alarms about DNS, by their codes."""
         if self.silence:
             remedy = "repair this host's resolver, or name a working one with serve --nameserver"
             return {"dns": f"this node greylists without SPF and block lists: {self.silence} ({remedy})"}

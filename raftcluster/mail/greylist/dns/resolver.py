@@ -1,4 +1,4 @@
-"""DNS questions to a node's name servers, with a cache. Thread: one event loop.
+"""Sends DNS questions to a node's name servers, and caches the answers. All of it runs on one event loop.
 
 The servers are asked in the order in which they were given, as resolv.conf(5) does. Sites rely on that: their own
 resolver comes first, and block lists refuse the public one behind it. A slow or failed answer may be the fault of a
@@ -32,7 +32,7 @@ _UDP_WITHOUT_BLOCKING: Final = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
 
 
 Texts = list[str] | None
-"""Records as text: empty if there are none, None without a usable answer."""
+"""DNS records as texts. The list is empty if there are none, and None means that no usable answer came."""
 
 
 Key = tuple[str, str]
@@ -108,14 +108,14 @@ class CachingResolver:
         return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
-        """The first answer of any server, past the cache. The next server is asked as soon as one fails or is slow."""
+        """Return the first answer of any server, bypassing the cache. If one fails or is slow, the next is asked."""
         return (await self._ask_servers(name, kind, DNS_NEXT_SERVER_SECONDS))[1]
 
     async def ask_block_list(self, name: str) -> DnsAnswer | None:
-        """A block list's answer, past the cache. The next server is asked only when one has failed.
+        """Return a block list's answer, bypassing the cache. The next server is asked only when one has failed.
 
-        The list may refuse another server than the first, or tell it that nobody is listed. So such an answer is kept
-        only briefly.
+        The list may refuse any server but the first, or answer it that no client is listed. So the answer of such a
+        server is kept only briefly.
         """
         server, answer = await self._ask_servers(name, "A", None)
         if answer is not None and server in self.nameservers.servers()[1:]:

@@ -25,11 +25,14 @@ FEATURE: Final = FEATURES.feature_of["greylist table aliases"]
 COUNT: Final = b"aliases"
 
 ATTEMPT: Final = b"a"
-"""The same mail from any host of a pool, in any spelling. Its wait and its pass count for this triplet."""
+"""This alias finds the same mail from any host of a pool, in any spelling. Its wait and its pass are shared."""
 FORMER: Final = b"f"
-"""The same under a former network width. The alias is the key of that record."""
+"""This alias finds the same mail under a former network width. It is the key of that record."""
 SENDER: Final = b"s"
-"""Mail of this sender and client to the recipient's domain. If it has passed, this triplet passes and becomes known."""
+"""This alias finds other mail of the same sender and client to the recipient's domain.
+
+If that mail has passed, this triplet passes and becomes known.
+"""
 CORRESPONDENT: Final = b"c"
 """The recipient has written to the sender, so this triplet passes, and leaves no record.
 
@@ -42,7 +45,7 @@ The alias is the triplet's own key.
 """
 STORED: Final = frozenset((ATTEMPT, SENDER))
 ALIAS: Final = Struct(f"c{KEY_BYTES}s")
-"""Kind and alias. A check has several in a row."""
+"""A packed alias is its kind, followed by its key. A check may carry several in a row."""
 
 Related = list[tuple[bytes, Record]]
 """Living records, each with the kind of alias that has led to it."""
@@ -80,7 +83,10 @@ def standing_of(own: Record | None, related: Related, now: int, waits: Waits) ->
 
 
 def read_related(tables: ReadTables, aliases: bytes, now: int, but: bytes = b"") -> Related:
-    """The records that the packed `aliases` lead to. Stored aliases of the record with the key `but` are left out."""
+    """Return the living records that the packed `aliases` lead to.
+
+    A stored alias that leads to the key `but` is skipped.
+    """
     related: Related = []
     for kind, key in ALIAS.iter_unpack(aliases):
         if kind in STORED and ((key := tables.get(ALIASES, key)) is None or key == but):
@@ -91,7 +97,7 @@ def read_related(tables: ReadTables, aliases: bytes, now: int, but: bytes = b"")
 
 
 def earned(aliases: bytes, passed: bool) -> list[bytes]:
-    """Those of the packed `aliases` that lead to a triplet's record after its check."""
+    """Return those of the packed `aliases` that are stored for a triplet after its check."""
     return [alias for kind, alias in ALIAS.iter_unpack(aliases) if kind == ATTEMPT or (passed and kind == SENDER)]
 
 

@@ -1,4 +1,4 @@
-"""Many checks in one call, in C: the same rows and results as `GreylistMachine.apply` gives one by one.
+"""Applies many checks in one call of the C extension, with the same rows and results as `GreylistMachine.apply`.
 
 The batch stops before anything rare, and leaves it to `apply`: a malformed check or row, other settings, a forgotten
 triplet, or a change of the allowed clients.
@@ -54,7 +54,7 @@ class CheckBatch:
         """Checks add to `due` and `counts`, which the machine writes in its `tick`."""
 
     def apply(self, commands: list[Value], start: int) -> tuple[list[bytes], int]:
-        """The results of a run of `commands[start:]`, and the number of new aliases."""
+        """Apply the usual checks from `start` on. Return their results, and the number of new aliases."""
         return [], 0
 
 
@@ -66,7 +66,7 @@ def open_batch(
     due: expiry.Due,
     counts: dict[bytes, list[int]],
 ) -> CheckBatch:
-    """A batch for checks that have no other `flags`."""
+    """Open a batch, which applies only checks whose flags are all among `flags`."""
     direct = [tables.direct(table) for table in _TABLES]
     terms = terms_of(current, flags)
     return CheckBatch(terms, time, direct, clients.client_key, clients.COUNTS, tombstones.TRIPLET, due, counts)

@@ -25,30 +25,35 @@ HASHED: Final = 2
 CLIENT: Final = 4
 """The node believes that the client is allowed: see `allowed_clients`."""
 ANSWERED: Final = 8
-"""Set by earlier versions: the client has already been deferred, whatever the cluster decides."""
+"""Earlier versions set this flag when they had already deferred the client, whatever the cluster would decide."""
 FLAGS: Final = NULL_SENDER | HASHED | CLIENT | ANSWERED
 ALIASED: Final = 16
-"""The command ends with `aliases`. Valid once their feature is enabled."""
+"""The command ends with aliases. This flag is valid only once their feature is enabled."""
 REPEATED: Final = 32
-"""With `ALIASED`: the mail has just been deferred, and is checked again with a pool. That deferral is not counted."""
+"""The mail has just been deferred, and is checked again with the result of SPF.
+
+The first deferral is then not counted. This flag is valid only together with `ALIASED`.
+"""
 ACCESS_LINE: Final = 64
-"""With `ALIASED`: the wait is that of `access_line_delay`."""
+"""The client has to wait for `access_line_delay`. This flag is valid only together with `ALIASED`."""
 HEAD: Final = Struct(f">Q{KEY_BYTES}s{NODE_BYTES}sB")
 KEY_AT: Final = slice(8, 8 + KEY_BYTES)
 FLAGS_AT: Final = HEAD.size - 1
 RESULT: Final = Struct(">B?QQQ")
-CHECK_BYTES: Final = HEAD.size + 2 * limits.ADDRESS_BYTES + 64  # no check is longer
+CHECK_BYTES: Final = HEAD.size + 2 * limits.ADDRESS_BYTES + 64
+"""A check is at most this long, not counting its aliases."""
 
 DEFERRED: Final = 0
 PASSED: Final = 1
 SERVED: Final = 2
-"""Passed because the client is allowed; the triplet was not looked up."""
+"""The mail has passed because its client is allowed. The triplet was not looked up."""
 KNOWN_SENDER: Final = 3
-"""Passed because other mail of the sender has."""
+"""The mail has passed because other mail of its sender has passed before."""
 ANSWER: Final = 4
-"""Passed because the recipient has written to the sender."""
+"""The mail has passed because the recipient has written to the sender."""
 
-_MISSING: Final[Any] = None  # A check rejects it. A required field cannot follow an optional one.
+_MISSING: Final[Any] = None
+"""Required fields of `Mail` need this default, because they follow an optional one. A check rejects it."""
 
 
 class Mail(NamedTuple):

@@ -25,10 +25,13 @@ CLIENTS: Final = "clients"
 ALLOWED: Final = "allowed"
 COUNTS: Final = b"clients"
 
-HOUR_MS: Final = 3_600_000  # one pass of a client counts in this time
+HOUR_MS: Final = 3_600_000
+"""At most one pass of a client is counted within this time."""
 PASSES_MAX: Final = 2**16 - 1
-ALLOWED_MAX: Final = 100_000  # every node has their keys in memory, some 10 MB
-CLIENTS_MAX: Final = 100_000  # counted by a node itself while triplets are not shared
+ALLOWED_MAX: Final = 100_000
+"""At most this many clients are allowed. Every node keeps their keys in memory, which takes about 10 MB."""
+CLIENTS_MAX: Final = 100_000
+"""While triplets are not shared, a node counts the passes of at most this many clients."""
 
 _CLIENT: Final = Struct(">QQQQHQ")
 _COUNTS: Final = Struct(">QQQ")
@@ -44,13 +47,16 @@ class ClientRecord(NamedTuple):
     counted: int
     """The time of the last pass that counted."""
     sequence: int
-    """The key in `allowed`, or 0. In a node's local table: the time since which the node counts by itself."""
+    """The client's key in the table `allowed`, or 0 if it is not there.
+
+    In a node's own table, this field holds the time since which the node has counted the client by itself.
+    """
     passes: int
     """The number of counted passes."""
     served: int
     """The number of mails that passed because the client is allowed."""
     network: bytes
-    """Empty under `privacy`."""
+    """The client's network. It is empty under the setting `privacy`."""
 
     def pack(self) -> bytes:
         return _CLIENT.pack(*self[:-1]) + self.network
@@ -60,7 +66,7 @@ class ClientRecord(NamedTuple):
         return cls._make((*_CLIENT.unpack_from(row), row[_CLIENT.size :]))
 
     def is_allowed(self, time: int, needed: int) -> bool:
-        """True if its mail passes at once when `needed` passes are enough; 0 turns that off."""
+        """Return True if the client's mail passes at once. `needed` is the setting `auto_allow`."""
         return 0 < needed <= self.passes and self.sequence > 0 and time < self.expires
 
     def count_served(self, time: int, life: int) -> ClientRecord:
@@ -79,13 +85,13 @@ def count_pass(old: ClientRecord | None, network: bytes, time: int, life: int) -
 
 
 def join(one: ClientRecord, other: ClientRecord) -> ClientRecord:
-    """Merge two copies: the greatest of each field. Commutative, associative, idempotent."""
+    """Merge two copies by taking the greater value of each field, so that order and repetition do not matter."""
     return ClientRecord._make(map(max, zip(one, other, strict=True)))
 
 
 @lru_cache(maxsize=_KEYS_KEPT)
 def client_key(network: bytes) -> bytes:
-    """The key of a client network; different from every triplet's."""
+    """Return the key of a client network, which differs from the key of every triplet."""
     return blake2b(network, digest_size=KEY_BYTES, person=b"client").digest()
 
 
@@ -120,7 +126,7 @@ def merge_client(tables: Tables, key: bytes, client: ClientRecord, time: int, li
     )
     if old is not None and time < old.expires:
         client = join(old, client)
-        if old.passes < needed <= client.passes:  # as in `count`
+        if old.passes < needed <= client.passes:  # The client needs a new place in `allowed`, as in `count`.
             client = _withdraw(tables, client)
     elif old is not None:
         _withdraw(tables, old)
@@ -159,7 +165,7 @@ def read_client(tables: ReadTables, network: bytes) -> ClientRecord | None:
 
 
 def read_allowed(tables: ReadTables, after: int, limit: int) -> tuple[list[bytes], int]:
-    """Up to `limit` keys after the sequence `after`, and the sequence of the last one."""
+    """Return the keys of up to `limit` clients that were allowed after the number `after`, and the last one's number."""
     rows = tables.scan(ALLOWED, NUMBER.pack(after + 1), limit=limit)
     return [key for _, key in rows], NUMBER.unpack(rows[-1][0])[0] if rows else after
 

@@ -27,11 +27,13 @@ EXPIRY: Final = "expiry"
 MINUTE_MS: Final = 60_000
 HOUR_MINUTES: Final = 60
 DAY_MS: Final = 86_400_000
-ROW_KEYS: Final = 64  # a row has 1 KB
-PAGE_ROWS: Final = 16  # rows per scan
+ROW_KEYS: Final = 64
+"""One row of the index holds up to this many keys, which take 1 KiB."""
+PAGE_ROWS: Final = 16
+"""One scan of the index reads this many rows."""
 
 Due = dict[int, list[bytes]]
-"""Minute -> keys to look at then."""
+"""Maps a minute to the keys whose expiry is checked in that minute."""
 
 _CURSOR: Final = b"cursor"
 _SEQUENCE: Final = b"sequence"
@@ -46,7 +48,10 @@ def add_due(due: Due, key: bytes, expires: int, time: int) -> None:
 
 
 def due_minute(expires: int, time: int) -> int:
-    """The first whole minute after `expires`; more than a day ahead the whole hour, so that keys share rows."""
+    """Return the first whole minute after `expires`.
+
+    If that is more than a day ahead, it is rounded up to a whole hour, so that more keys share a row.
+    """
     minute = expires // MINUTE_MS + 1
     return minute if expires - time <= DAY_MS else minute + -minute % HOUR_MINUTES
 

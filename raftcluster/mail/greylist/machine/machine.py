@@ -85,8 +85,10 @@ from raftcluster.mail.trail import ACTS
 NAME: Final = "greylist"
 SETTINGS: Final = "settings"
 
-TICK_KEYS: Final = 64  # Expired keys per log entry, besides one per check and per new alias.
-WIDTHS_MAX: Final = 4  # former network widths that a check looks under, besides the default
+TICK_KEYS: Final = 64
+"""Each log entry checks this many keys for expiry, and one more for each of its checks and new aliases."""
+WIDTHS_MAX: Final = 4
+"""A check looks for records under this many former network widths, besides the default width."""
 
 _CURRENT: Final = b"current"
 _TOTAL: Final = b"total"
@@ -106,7 +108,10 @@ _ALIASED_FLAGS: Final = check.FLAGS | check.ALIASED | check.REPEATED | check.ACC
 _RESULT: Final = check.RESULT
 
 _FirstAttempt = tuple[bytes, bytes, list[bytes], list[int]]
-"""The record without its triplet, the result, the keys due with it, and the node's counts."""
+"""What all first attempts at one node share within a log entry.
+
+The items are the row without its triplet, the result, the list of keys that expire together, and the node's counts.
+"""
 
 
 class RecordsAct(NamedTuple):
@@ -125,7 +130,7 @@ class RecordsAct(NamedTuple):
 
 
 class GreylistMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """The state machine that decides checks, and keeps the greylist's records and settings."""
 
     name = NAME
     schema = 2
@@ -136,11 +141,11 @@ class GreylistMachine(GatedMachine):
         self._current: SettingsRevision | None = None
         self._due: Due = {}
         self._first_attempts: dict[bytes, _FirstAttempt] = {}
-        """Node -> what all first attempts share that it saw in this entry."""
+        """Maps each node's label to what its first attempts in this log entry share."""
         self._counts: dict[bytes, list[int]] = {}
-        """Node -> as in `state`."""
+        """Maps each node's label to its four counts in this log entry, in the order of the row "total" in `state`."""
         self._has_aliases = False
-        """The gate has shown them in this entry."""
+        """True once a check in this log entry has found that the feature for aliases is enabled."""
         self._new_aliases = 0
         self._batch: CheckBatch | None = None
 
@@ -178,11 +183,11 @@ class GreylistMachine(GatedMachine):
         raise Rejected(f"the greylist knows no command {command[0]!a:.40}", subject=NAME)
 
     def apply_many(self, commands: list[Value], start: int, tables: Tables, time: int) -> list[bytes]:
-        """The results of the usual checks from `start` on: see `batch`."""
+        """Apply the usual checks from `start` on in the C extension, and return their results. See `batch`."""
         if type(commands[start]) is not bytes:
             return []
         if self._batch is None:
-            with suppress(Exception):  # `apply` makes a result of settings that cannot be read.
+            with suppress(Exception):  # If the settings cannot be read, `apply` reports that for each check.
                 self._batch = self._open_batch(tables, time)
         results, aliases = self._batch.apply(commands, start) if self._batch else ([], 0)
         self._new_aliases += aliases
@@ -317,7 +322,7 @@ class GreylistMachine(GatedMachine):
     def _add_aliases(
         self, tables: Tables, aliases: list[bytes], key: bytes, replace: bool, time: int, current: SettingsRevision
     ) -> None:
-        """Let aliases lead to the record `key`: those that lead to another one only with `replace`."""
+        """Point the aliases at the record `key`. An existing alias is changed only if `replace` is true."""
         for alias in aliases:
             old = tables.get(ALIASES, alias)
             if old is None:
@@ -327,7 +332,7 @@ class GreylistMachine(GatedMachine):
                 tables.put(ALIASES, alias, key)
 
     def _merge_aliases(self, tables: Tables, time: int, rows: Value) -> None:
-        """Of two records for one alias, the one that lives longer keeps it: that which has passed."""
+        """Merge a node's own aliases. If two records claim an alias, the one that expires later gets it."""
         pairs = [(alias, key) for alias, key in rows]
         if len(pairs) > ROWS_MAX or not all(type(each) is bytes and len(each) == KEY_BYTES for each in chain(*pairs)):
             raise Rejected("malformed aliases", subject=NAME)
@@ -471,7 +476,10 @@ def read_settings_history(tables: ReadTables, limit: int) -> list[list[Value]]:
 
 
 def read_former_widths(tables: ReadTables, settings: Settings) -> tuple[tuple[int, int], ...]:
-    """The latest network widths other than those of `settings`; and the default, which imported records have, too."""
+    """Return the other network widths under which records may be stored.
+
+    These are the latest earlier widths, and the default width, which imported records may have.
+    """
     default = Settings()
     widths = [(default.network4, default.network6)]
     for _, changes, *_ in reversed(read_settings_history(tables, limits.SCAN_ROWS)):
@@ -489,7 +497,10 @@ def read_acts(tables: ReadTables, after: int, limit: int) -> list[RecordsAct]:
 
 
 def read_totals(tables: ReadTables) -> dict[bytes, tuple[int, int, int, int]]:
-    """Per node label: checks deferred, passed, passed for the first time, passed because their client is allowed."""
+    """Return four counts of checks for each node's label.
+
+    They count the deferrals, all passes, the first passes, and the passes of allowed clients.
+    """
     rows = tables.scan(STATE, _TOTAL, _TOTAL + b"\xff" * (NODE_BYTES + 1))
     return {key[len(_TOTAL) :]: _TOTAL_ROW.unpack(row) for key, row in rows}
 
@@ -576,12 +587,12 @@ def _parts(command: Value, count: int) -> list[Value]:
 
 
 def _client_key(rest: bytes, flags: int) -> bytes:
-    """The key of a check's client; `rest` follows the check's head."""
+    """Return the key of a check's client. `rest` is the part of the command between its head and its aliases."""
     return rest if flags & check.HASHED else clients.client_key(network_in(rest))
 
 
 def _counted(old: bytes, first: int, time: int, expires: int, passed: bool, deferred: bool, node: bytes) -> bytes:
-    """The row `old`, without its triplet, after one more check at `node`. Nodes stay sorted."""
+    """Return the row `old` without its triplet, and with one more check counted for `node`. The nodes stay sorted."""
     nodes = old[HEAD.size - 1]
     end = HEAD.size + nodes * NODE.size
     at = HEAD.size

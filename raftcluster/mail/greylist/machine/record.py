@@ -17,23 +17,26 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES, key_of
 RECORDS: Final = "records"
 
 NODE_BYTES: Final = 8
-COUNT_MAX: Final = 2**32 - 1  # counters stop here
+COUNT_MAX: Final = 2**32 - 1
+"""A counter stops at this value."""
 NODES_MAX: Final = 255
 HEAD: Final = Struct(">QQQ?B")
 NODE: Final = Struct(f">{NODE_BYTES}sII")
 _PASSED: Final = HEAD.size - 2
-FRESH: Final = Struct(f">QQQ?B{NODE_BYTES}sII")  # a record with one node
+FRESH: Final = Struct(f">QQQ?B{NODE_BYTES}sII")
+"""The layout of a record that has the counters of only one node."""
 
 
 class Record(NamedTuple):
-    """Times are in milliseconds of cluster time. The comments say how `join` merges each field."""
+    """What the greylist remembers about one triplet. Times are in milliseconds of cluster time."""
 
-    first: int  # least
-    last: int  # greatest
-    expires: int  # greatest
-    passed: bool  # or
-    counters: tuple[tuple[bytes, int, int], ...]  # (node, deferred, passed), by node; greatest per node
-    triplet: bytes  # greatest; packed, empty under `privacy`
+    first: int  # The time of the first attempt. `join` takes the earlier one.
+    last: int  # The time of the latest attempt. `join` takes the later one.
+    expires: int  # From this time on, the record no longer counts. `join` takes the later one.
+    passed: bool  # `join` counts the triplet as passed if either copy does.
+    # Each item is (node, deferred, passed), sorted by node. `join` takes the greater counts for each node.
+    counters: tuple[tuple[bytes, int, int], ...]
+    triplet: bytes  # The packed triplet is empty under `privacy`. `join` prefers one that is not empty.
 
     def pack(self) -> bytes:
         first, last, expires, passed, counters, triplet = self
@@ -52,7 +55,8 @@ class Record(NamedTuple):
         first, last, expires, passed, nodes = HEAD.unpack_from(row)
         end = HEAD.size + nodes * NODE.size
         counters = tuple(NODE.iter_unpack(row[HEAD.size : end]))
-        return tuple.__new__(cls, (first, last, expires, passed, counters, row[end:]))  # half the cost of `cls(...)`
+        # This costs half as much as `cls(...)`.
+        return tuple.__new__(cls, (first, last, expires, passed, counters, row[end:]))
 
 
 def decode_record(key: bytes, row: bytes) -> Record:
@@ -77,7 +81,7 @@ def join(one: Record, other: Record) -> Record:
 
 
 def inspect_record(key: bytes, value: bytes) -> None:
-    """Raise `ValueError` or `struct.error` unless the row is valid. Takes 2 us."""
+    """Raise `ValueError` or `struct.error` unless the row is a valid record."""
     first, last, expires, _, nodes = HEAD.unpack_from(value)
     end = HEAD.size + nodes * NODE.size
     if len(key) != KEY_BYTES or nodes == 0 or len(value) < end:

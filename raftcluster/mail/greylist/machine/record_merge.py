@@ -21,7 +21,8 @@ from raftcluster.mail.greylist.machine.record import NODES_MAX, Record, join
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 
-ROWS_MAX: Final = 500  # per command
+ROWS_MAX: Final = 500
+"""One command merges at most this many rows."""
 R = TypeVar("R")
 
 
@@ -87,7 +88,7 @@ def merge_records(
 def merge_clients(
     tables: Tables, copies: Iterable[tuple[bytes, int, ClientRecord]], time: int, current: SettingsRevision, due: Due
 ) -> list[int]:
-    """The same for client records."""
+    """Merge copies of clients' records. Returns the numbers of joined, expired and forgotten copies."""
     tombstones = ActiveTombstones(tables, time)
     joined = expired = forgotten = 0
     for key, _, client in copies:

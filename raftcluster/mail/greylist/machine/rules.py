@@ -44,9 +44,11 @@ KEY_BYTES: Final = 16
 ANY_NETWORK: Final = b"*"
 """The network in the record of a correspondent."""
 _CLIENTS_KEPT: Final = 16_384  # Clients return, and parsing an address costs more than the rest of a check.
-_END_BYTES: Final = 256  # kept of each end of an address that is too long; a domain fits
+_END_BYTES: Final = 256
+"""This many bytes are kept of each end of an address that is too long. That is enough for any domain."""
 
-_HASH: Final = blake2b(digest_size=KEY_BYTES)  # A copy costs less than a new one.
+_HASH: Final = blake2b(digest_size=KEY_BYTES)
+"""Each key is made with a copy of this object, because copying costs less than creating one."""
 CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _BATV: Final = re.compile(rb"^(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=.)")
 _SRS0: Final = re.compile(rb"^srs0[=+-][^=]+=[^=]+=([^=]+)=(.+)$")
@@ -84,7 +86,7 @@ class Triplet(NamedTuple):
     recipient: bytes
 
     def pack(self) -> bytes:
-        """Each part after its length (2 bytes, big endian)."""
+        """Return the three parts in a row, each preceded by its length (2 bytes, big endian)."""
         return pack_triplet(*self)
 
     @classmethod
@@ -105,7 +107,7 @@ def triplet_of(packed: bytes) -> Triplet | None:
 
 
 def pack_triplet(network: bytes, sender: bytes, recipient: bytes) -> bytes:
-    """`Triplet.pack` without the object, for checks."""
+    """Pack a triplet as `Triplet.pack` does, without the cost of creating the object."""
     return b"".join(
         (len(network).to_bytes(2), network, len(sender).to_bytes(2), sender, len(recipient).to_bytes(2), recipient)
     )
@@ -117,7 +119,7 @@ def network_in(packed: bytes) -> bytes:
 
 
 def key_of(packed: bytes) -> bytes:
-    """The key of a packed triplet. A hash, because triplets may be longer than a key of the store."""
+    """Return the key of a packed triplet. It is a hash, because a triplet may be too long for a key of the store."""
     hashed = _HASH.copy()
     hashed.update(packed)
     return hashed.digest()
@@ -187,7 +189,7 @@ def _folded(address: str | bytes) -> bytes:
 def _normal_local(local: bytes) -> bytes:
     if local.isalnum():  # The usual case: there is nothing to remove.
         return local
-    if local.count(b"="):  # quicker than `in`, which first tries bytes as a number
+    if local.count(b"="):  # This is quicker than `in`, which first tries to read its operand as a number.
         local = _BATV.sub(b"", local)
         local = _SRS0.sub(rb"srs:\1=\2", local)
         local = _SRS1.sub(rb"srs:\1=\2=\3", local)

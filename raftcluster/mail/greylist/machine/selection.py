@@ -1,4 +1,4 @@
-"""Selections of records: by client, sender, recipient or their domains; or one triplet by its key. Pure.
+"""Selects records by client, sender, recipient or their domains, or one record by its key.
 
 A selection has the kinds and patterns of the lists' entries, without client names, which records do not have. A record
 must match all of them. In commands and rows it is a mapping kind -> pattern in normal form.
@@ -111,7 +111,7 @@ class Selection:
             return re.escape(self._sender)
         if self._recipient and b"@" in self._recipient:
             return re.escape(self._recipient.rpartition(b"@")[0]) + b"[+@]"
-        # Other signs than ASCII may stand for bytes that are not UTF-8.
+        # Only an ASCII domain makes a hint, because other characters may stand for bytes that are not UTF-8.
         return next((re.escape(each.encode()) for each in self._domains if type(each) is str and each.isascii()), b"")
 
     def _bytes(self, kind: str) -> bytes | None:

@@ -299,7 +299,10 @@ class Settings:
     def changed(
         cls, values: Mapping[str, Value], changes: Mapping[str, Value], gate: FeatureGate = OPEN
     ) -> dict[str, Value]:
-        """`values` with `changes`, of which None restores a default. Raises `Rejected` when the result is invalid."""
+        """Return `values` with the `changes`, in which None restores a default.
+
+        Raises `Rejected` if that is invalid.
+        """
         merged = {**values, **changes}
         merged = {name: merged[name] for name in sorted(merged) if merged[name] is not None}
         for name in _VALIDATED:
@@ -360,7 +363,7 @@ class SettingsRevision:
     """The settings of one revision, and what every check needs of them. Immutable once it is shared."""
 
     has_aliases = False
-    """Checks may have `aliases`. Set, like the next, only in the decider's copy."""
+    """True if checks may carry aliases. Only the decider's copy of the settings has this and `former_widths` set."""
     former_widths: tuple[tuple[int, int], ...] = ()
     """Other values of `network4` and `network6` under which records may be stored."""
 

@@ -30,10 +30,14 @@ from raftcluster.mail.greylist.machine.selection import Selection
 
 FORGOTTEN: Final = "forgotten"
 
-TRIPLETS_MAX: Final = 10_000  # tombstones of triplets: 600 KB
-OTHERS_MAX: Final = 200  # tombstones of patterns, each of which is compared with every copy that comes in
-SWEEP_ROWS: Final = 1_000  # rows per `sweep` command: some milliseconds
-ENTRY_ROWS: Final = 64  # rows per log entry
+TRIPLETS_MAX: Final = 10_000
+"""The cluster keeps at most this many tombstones of single triplets."""
+OTHERS_MAX: Final = 200
+"""The cluster keeps at most this many tombstones of patterns, because each is compared with every merged record."""
+SWEEP_ROWS: Final = 1_000
+"""One `sweep` command looks at this many rows, which takes some milliseconds."""
+ENTRY_ROWS: Final = 64
+"""Every log entry advances an unfinished sweep by this many rows."""
 
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"
@@ -49,9 +53,9 @@ class GreylistTombstone(NamedTuple):
     before: int
     """Records whose first attempt was earlier are forgotten."""
     until: int
-    """The end of the tombstone."""
+    """The time at which the tombstone expires."""
     place: list[Value] | None
-    """[table, key] of the next row to sweep; None when the sweep is finished."""
+    """The table and the key at which the sweep continues, or None when it is finished."""
     forgot: int
     """The number of forgotten records."""
 
@@ -165,7 +169,7 @@ class ActiveTombstones:
         )
 
     def covers_client(self, since: int, network: bytes) -> bool:
-        """The same for a client that a node counts by itself since then."""
+        """Return True if a client that a node has counted by itself was forgotten after the time `since`."""
         return any(
             since < each.before and (not network or each.selection.matches_network(network))
             for each in self._patterns
