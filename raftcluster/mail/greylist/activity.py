@@ -91,7 +91,7 @@ class Activity:
             return dict(self._counts)
 
     def decided(self) -> tuple[int, int]:
-        """The checks since the start that the tables have decided, and those that were answered without the cluster."""
+        """Return how many checks since the start were decided by a record, and how many without the cluster."""
         counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]
         return (
             sum(count for reason, degraded, count in counts if not degraded and reason in _BY_RECORD),
@@ -99,7 +99,7 @@ class Activity:
         )
 
     def rates(self) -> Rates:
-        """The `checks` and `deferrals` in each of the last complete seconds, oldest first."""
+        """Return the `checks` and `deferrals` in each of the last complete seconds, oldest first."""
         with self._lock:
             first = int(self._clock()) - ACTIVITY_SECONDS
             seconds = list(self._seconds)
@@ -112,7 +112,7 @@ class Activity:
         return {"checks": checks, "deferrals": deferrals}
 
     def latest(self) -> LatestChecks:
-        """The latest `deferrals` and `passes`, for `waiting_senders`."""
+        """Return the latest `deferrals` and `passes`, for `waiting_senders`."""
         with self._lock:
             now = self._clock()
             deferrals = list(self._deferrals)
@@ -166,7 +166,7 @@ def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRo
 
 @lru_cache(2 * ACTIVITY_PASSES)
 def _envelope(sender: str | bytes, recipient: str | bytes) -> int:
-    """A number that all attempts of a mail share, from whichever client they come."""
+    """Return a number that all attempts of a mail share, from whichever client they come."""
     try:
         return zlib.crc32(plain_address(normal_sender(sender)) + b"\0" + plain_address(normal_recipient(recipient)))
     except Rejected:

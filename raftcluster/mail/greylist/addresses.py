@@ -60,7 +60,7 @@ def simple_sender(sender: str | bytes) -> bytes:
 
 
 def plain_address(address: bytes) -> bytes:
-    """An address with its domain in ASCII, and without a BATV tag, even inside an SRS address."""
+    """Return an address with its domain in ASCII, and without a BATV tag, even inside an SRS address."""
     return to_ascii_address(_TAG.sub(b"", _TAG_BEHIND.sub(rb"\1", address)) if address.count(b"=") else address)
 
 
@@ -75,7 +75,10 @@ def plain_sender(given: str | bytes, normal: bytes) -> bytes:
 
 
 def service_of(sender: bytes) -> bytes:
-    """A plain sender with `#` for identifiers that change with each message. The last two labels of the domain stay."""
+    """Return a plain sender with `#` for identifiers that change with each message.
+
+    The last two labels of the domain stay.
+    """
     local, at, domain = sender.rpartition(b"@")
     replaced = None
     if not local.isalnum():
@@ -92,13 +95,13 @@ def service_of(sender: bytes) -> bytes:
 
 
 def mailbox_of(address: bytes) -> bytes:
-    """A local user's plain address without its extension."""
+    """Return a local user's plain address without its extension."""
     local, at, domain = plain_address(address).rpartition(b"@")
     return (local.partition(b"+")[0] or local) + at + domain
 
 
 def without_srs(address: bytes) -> bytes:
-    """The sender in lower case that an SRS address stands for; any other address as it is."""
+    """Return the original sender of an SRS address in lower case. Any other address is returned unchanged."""
     found = _SRS.fullmatch(address)
     return found[2] + b"@" + found[1] if found else address
 

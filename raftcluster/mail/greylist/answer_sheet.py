@@ -79,7 +79,10 @@ class AnswerSheet:
         self._on_done()
 
     def verdicts(self, overdue: Callable[[Mail], Verdict] | None = None) -> list[Verdict]:
-        """The verdicts so far, and those of `overdue` for the other mails. Raises the first error among the answers."""
+        """Return the verdicts so far, and those of `overdue` for the other mails.
+
+        Raises the first error among the answers.
+        """
         with self._lock:
             answers = self._answers.copy()
         if {*map(type, answers)} - {Verdict}:

@@ -53,24 +53,24 @@ def is_generic_name(name: str | None, client: str) -> bool:
 
 
 def depends_on_address(name: str | None) -> bool:
-    """True if `is_generic_name` and `pool_of` may differ between the clients of this name."""
+    """Return True if `is_generic_name` and `pool_of` may differ between the clients of this name."""
     return _is_generated(name) is None
 
 
 def is_access_line(name: str | None) -> bool:
-    """True for a generic name with a word such as `dsl`: no mail server is expected there."""
+    """Return True for a generic name with a word such as `dsl`: no mail server is expected there."""
     return bool(_ACCESS.search(_split(name)[0]))
 
 
 @lru_cache(maxsize=_NAMES_KEPT)
 def must_wait_longer(name: str) -> bool:
-    """True for an access line, unless its name also has a sign of a server, such as `static` or `mail`."""
+    """Return True for an access line, unless its name also has a sign of a server, such as `static` or `mail`."""
     host = _split(name)[0]
     return is_access_line(name) and not ("static" in host or _RENTED.search(host) or _MAIL.search(host))
 
 
 def is_rented_host(name: str | None) -> bool:
-    """True for a name with a word such as `vps`: the customer keeps the address, and may run a mail server there."""
+    """Return True for a name with a word such as `vps`, whose customer may well run a mail server."""
     return bool(_RENTED.search((name or "").lower()))
 
 
@@ -105,7 +105,7 @@ def _is_generated(name: str | None) -> bool | None:
 
 @lru_cache(maxsize=_RECENT_NAMES)
 def _split(name: str | None) -> tuple[str, str]:
-    """The labels before the registered domain, and that domain."""
+    """Return the labels before the registered domain, and that domain."""
     name = (name or "").lower().rstrip(".")
     if not _NAME.fullmatch(name):
         return "", ""
@@ -116,7 +116,7 @@ def _split(name: str | None) -> tuple[str, str]:
 
 
 def _has_address(host: str, client: str) -> bool:
-    """True if the labels have the end of the address: two bytes of IPv4 in any order, or two groups of IPv6."""
+    """Return True if the labels have the end of the address: two bytes of IPv4 in any order, or two groups of IPv6."""
     try:
         address = ip_address(client)
     except ValueError:

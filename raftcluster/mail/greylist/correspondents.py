@@ -132,7 +132,7 @@ class Correspondents:
 
 
 def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
-    """The packed triplet of the answer to a mail; empty if none is expected."""
+    """Return the packed triplet of the answer to a mail. The result is empty if none is expected."""
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""
     try:

@@ -53,9 +53,8 @@ CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)
 """These errors mean that the node cannot decide at present, although the request may be valid."""
 INSTANCES_KEPT: Final = 10_000
 """The node remembers for this many SMTP transactions which recipient has got the header."""
-VERDICTS_KEPT: Final = (
-    4_096  # of each kind; equal ones are shared, because making one costs as much as packing its check
-)
+VERDICTS_KEPT: Final = 4_096
+"""This many verdicts of each kind are cached, because creating one costs as much as packing its check."""
 FRESH_SECONDS: Final = 1.0
 """Settings that are older than this are read again before they may exempt a mail."""
 OUTAGE_SHARE: Final = 1 / 3
@@ -320,7 +319,7 @@ class Decider:
         self._decide_locally(request, on_verdict, error, partial(self.without_cluster, request, on_verdict, error))
 
     def overdue(self, request: CheckRequest, error: RaftclusterError) -> Verdict:
-        """The verdict for a check that this node's own table does not decide in time."""
+        """Return the verdict for a check that this node's own table does not decide in time."""
         settings = request.current.settings
         return self._undecided(request, settings, settings.without_cluster(), error)
 
@@ -387,7 +386,7 @@ class Decider:
     def _meaning(
         self, current: SettingsRevision, mail: Mail, flags: int, ident: bytes | None, outcome: tuple[int, ...]
     ) -> Verdict:
-        """The verdict for the fields of a `CheckOutcome`. `flags` and `ident` are those of the command."""
+        """Return the verdict for the fields of a `CheckOutcome`. `flags` and `ident` are those of the command."""
         passes, before, _, left, delayed = outcome
         settings = current.settings
         if passes:

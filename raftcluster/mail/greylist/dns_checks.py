@@ -138,11 +138,11 @@ class DnsChecks:
         return None if question is None else ConditionalExemption(reason, question)
 
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """The question whose answer may shorten the wait, if there is one."""
+        """Return the question whose answer may shorten the wait, if there is one."""
         return self._question(settings, mail, spf=True, dnsbl=True)
 
     def question_about_correspondent(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """The question whose answer may show that the sender is forged, if there is one."""
+        """Return the question whose answer may show that the sender is forged, if there is one."""
         return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
@@ -295,7 +295,7 @@ def is_open_deferral(verdict: Verdict) -> bool:
 
 
 def objection(facts: DnsFacts) -> str:
-    """The reason to distrust a client, or empty."""
+    """Return the reason to distrust a client, or an empty text."""
     if facts.listed_by:
         return f"{facts.listed_by} lists the client"
     if facts.spf.result in ("fail", "softfail"):
@@ -304,7 +304,7 @@ def objection(facts: DnsFacts) -> str:
 
 
 def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
-    """True if SPF lets the mail pass at once."""
+    """Return True if SPF lets the mail pass at once."""
     if not settings.skip_spf or facts.listed_by:
         return False
     if settings.exempt_providers and any(map(is_provider_record, facts.spf.domains)):

@@ -47,7 +47,7 @@ def built_in_exemption(settings: Settings, client_name: str | None, recipient: b
 
 
 def is_provider_record(domain: str) -> bool:
-    """True if a provider publishes the SPF record of this name."""
+    """Return True if a provider publishes the SPF record of this name."""
     return f".{domain}".endswith(_PROVIDER_RECORDS)
 
 

@@ -23,10 +23,10 @@ _EXEMPTIONS: Final = {
 
 
 def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
-    """The verdict that a check of this triplet would get at `now`, the rule, and the record. For `Host.query`.
+    """Explain the verdict that a check of this triplet would get at `now`. Call this inside a `Host.query`.
 
-    `ruling` is that of the lists; `own` are the node's own records, if it decides by them. Keys that
-    end in `_ms` are cluster time, those in `_seconds` durations.
+    `ruling` is the answer of the lists. `own` has the node's own records, if it decides by them. In the result, keys
+    that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
     """
     current = request.current
     settings = current.settings

@@ -19,7 +19,10 @@ _DOMAIN_CHARACTERS: Final = 255
 
 
 def to_ascii_domain(domain: str) -> str:
-    """The domain as the DNS has it, in lower case. Text that can be no domain stays as it is, but for its case."""
+    """Return the domain as the DNS has it, in lower case.
+
+    Text that can be no domain stays as it is, but for its case.
+    """
     if domain.isascii() or len(domain) > _DOMAIN_CHARACTERS:
         return domain.lower()
     return _encoded(domain)
@@ -41,7 +44,7 @@ def _encoded(domain: str) -> str:
 
 
 def to_ascii_address(address: bytes) -> bytes:
-    """The address with its domain in ASCII. The local part, and a domain that is not UTF-8, stay as they are."""
+    """Return the address with its domain in ASCII. The local part, and a domain that is not UTF-8, stay as they are."""
     if address.isascii():
         return address
     local, at, domain = address.rpartition(b"@")
@@ -54,7 +57,7 @@ def to_ascii_address(address: bytes) -> bytes:
 
 
 def spellings_of(name: str) -> list[str]:
-    """An address or a domain as it is given, then with the domain in ASCII and in Unicode where that differs."""
+    """Return an address or a domain as it is given, then with the domain in ASCII and in Unicode where that differs."""
     local, at, domain = name.rpartition("@")
     if domain.isascii() and "xn--" not in domain.lower():
         return [name]

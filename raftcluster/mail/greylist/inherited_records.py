@@ -46,14 +46,14 @@ class _LookUp(NamedTuple):
 
 
 def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: bool = True) -> list[bytes]:
-    """The keys to look up. Those of whole clients and domains count only if the mail `may_be_allowed`."""
+    """Return the keys to look up. Those of whole clients and domains count only if the mail `may_be_allowed`."""
     schemes = [scheme for scheme, end in from_setting(settings.inherited).items() if now < end]
     count = 2 if may_be_allowed else 1
     return [key for each in schemes for key in each.keys(mail.client, mail.sender, mail.recipient)[:count]]
 
 
 def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables, now: int) -> Record | None:
-    """The inherited record by which a triplet passes; None if there is none, or the triplet has passed by itself."""
+    """Return the inherited record by which a triplet passes, if any. A triplet that has passed by itself needs none."""
     own = read_record(tables, request.key)
     triplet = pack_triplet(request.network, request.sender, request.recipient)
     if own is not None and own.passed and now < own.expires:

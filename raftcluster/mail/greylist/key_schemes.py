@@ -52,7 +52,7 @@ class KeyScheme(NamedTuple):
     network6: int
 
     def keys(self, client: str, sender: str | bytes, recipient: str | bytes) -> list[bytes]:
-        """The keys of a mail: that of its sender, then that of a whole client or domain, if the scheme has one."""
+        """Return the key for a mail's sender, and then any key that the scheme has for its whole client or domain."""
         network = network_of(client, self.network4, self.network6)
         return _KEYS[self.name](
             _Attempt(client, network, b"" if sender in ("<>", b"<>") else to_bytes(sender), to_bytes(recipient))
@@ -61,7 +61,7 @@ class KeyScheme(NamedTuple):
 
 @lru_cache(maxsize=2)
 def from_setting(text: str) -> dict[KeyScheme, int]:
-    """The schemes in the setting `inherited`, each with its end in milliseconds of cluster time."""
+    """Return the schemes in the setting `inherited`, each with its end in milliseconds of cluster time."""
     items = (item.split("/") for item in text.split())
     return {KeyScheme(name, int(four), int(six)): int(end) * 1000 for name, four, six, end in items if name in _KEYS}
 
@@ -71,7 +71,7 @@ def to_setting(schemes: dict[KeyScheme, int]) -> str:
 
 
 def inherited_key(*parts: bytes) -> bytes:
-    """The key of the record for a predecessor's key; different from every triplet's."""
+    """Turn a previous greylister's key into the key of a record, which differs from the key of every triplet."""
     return blake2b(b"\0".join(parts), digest_size=KEY_BYTES, person=b"inherited").digest()
 
 
@@ -81,7 +81,7 @@ def _triplet_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _postgrey_keys(mail: _Attempt) -> list[bytes]:
-    """The triplet of a sender of which postgrey keeps less than `normal_sender` does, such as `#@d` of `4711@d`."""
+    """Return the key of postgrey's triplet if its form of the sender differs from ours, as `#@d` for `4711@d` does."""
     if not mail.sender[:1].isdigit() and b"=" not in mail.sender:
         return []
     sender = _postgrey_sender(mail.sender)
@@ -101,7 +101,7 @@ def _postgrey_privacy_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _postgrey_address(network: bytes) -> bytes:
-    """The first address of a network; IPv6 in capitals and with all eight groups."""
+    """Return the first address of a network as postgrey writes it, with IPv6 in capitals and in all eight groups."""
     address = network.partition(b"/")[0]
     if b":" not in address:
         return address
@@ -119,7 +119,7 @@ def _postgrey_sender(sender: bytes) -> bytes:
 
 
 def _sqlgrey_keys(mail: _Attempt) -> list[bytes]:
-    """A sender or a domain that has passed, for any recipient."""
+    """Return the keys under which sqlgrey remembers that the mail's sender, or its whole domain, has passed."""
     local, at, domain = mail.sender.lower().partition(b"@")
     local = _sqlgrey_local(local[:_PART_BYTES], mail.recipient[:_PART_BYTES].lower()) if mail.sender else SQLGREY_NONE
     domain = domain if at else SQLGREY_NONE
@@ -157,7 +157,7 @@ def _rspamd_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _rspamd_hash(envelope: bytes) -> bytes:
-    """The first 100 bits of BLAKE2b in z-base-32, the lowest bits first."""
+    """Return the first 100 bits of BLAKE2b in z-base-32, the lowest bits first."""
     bits = int.from_bytes(blake2b(envelope).digest(), "little")
     return bytes(_ZBASE32[bits >> at & 31] for at in range(0, 100, 5))
 

@@ -126,14 +126,14 @@ class LocalDecisions(Background):
         self._wanted: list[_MergeFirst] = []
         """Checks wait for these triplets, so they are merged first."""
         self._repeated: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
-        """Outcomes by request id."""
+        """The outcomes of recent checks, by request id."""
         self._time = ClockReading(now=0, certain=0)
         """The clock at the last look at the cluster's tables."""
         if rows.begun:
             self._start()
 
     def __len__(self) -> int:
-        """The number of records that are not merged yet. Raises `Unavailable` when the node is closed."""
+        """Return the number of records that are not merged yet. Raises `Unavailable` when the node is closed."""
         return len(self._records)
 
     def decide(self, request: CheckRequest, on_decided: OnDecided) -> None:
@@ -147,7 +147,7 @@ class LocalDecisions(Background):
         return self._records.may_have_rows
 
     def may_have(self, key: bytes) -> bool:
-        """True if the node may have a record of this triplet that is not merged yet."""
+        """Return True if the node may have a record of this triplet that is not merged yet."""
         return self._records.may_have(key)
 
     def merge_first(self, key: bytes, end: float, on_merged: OnMerged) -> None:
@@ -159,7 +159,7 @@ class LocalDecisions(Background):
             on_merged(Unavailable("too many checks wait for what this node decided alone", subject=self._host.name))
 
     def find(self, request: CheckRequest) -> Own:
-        """The node's own records for a request."""
+        """Return the node's own records for a request."""
         related: list[tuple[bytes, bytes, LocalRecord | None]] = []
         for kind, key in ALIAS.iter_unpack(request.aliases):
             if kind in STORED:
@@ -367,7 +367,7 @@ class LocalDecisions(Background):
         return CheckOutcome(outcome, before, first, left, delayed)
 
     def _serve_client(self, request: CheckRequest, group: _Group) -> bool:
-        """True if the client is allowed. The node counts its mail only while triplets are not shared."""
+        """Return True if the client is allowed. The node counts its mail only while triplets are not shared."""
         current = request.current
         now = group.applied.now
         if not request.may_be_allowed or not current.auto_allow:
@@ -484,7 +484,7 @@ class _Group:
         """The outcomes of the group's checks, by request id."""
 
     def client(self, key: bytes) -> tuple[int, ClientRecord | None]:
-        """Since when the node counts the client by itself, and the client's record."""
+        """Return the time since which the node has counted the client by itself, and the client's record."""
         if key in self.clients:
             return self.clients[key].sequence, self.clients[key]
         return self.applied.clients.get(key, (self.applied.now, None))

@@ -94,7 +94,7 @@ class LocalRecord(NamedTuple):
 
     @classmethod
     def decode(cls, key: bytes, row: bytes) -> LocalRecord:
-        """The record in a row. Raises `ValueError` or `struct.error` when that is damaged."""
+        """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
         return cls(_BEGAN.unpack_from(row)[0], decode_record(key, row[_BEGAN.size :]))
 
 
@@ -109,7 +109,7 @@ class LocalAlias(NamedTuple):
 
     @classmethod
     def decode(cls, key: bytes, row: bytes) -> LocalAlias:
-        """The alias in a row. Raises `struct.error` when that is damaged."""
+        """Return the alias in a row. Raises `struct.error` if it is damaged."""
         return cls._make(_ALIAS.unpack(row))
 
 
@@ -162,11 +162,11 @@ class LocalTable(Generic[R]):
         return self._keys is None or bool(self._keys)
 
     def may_have(self, key: bytes) -> bool:
-        """False if there is certainly no such row. Reads nothing."""
+        """Return False if there is certainly no such row. Reads nothing."""
         return self._keys is None or key in self._keys
 
     def find(self, key: bytes) -> R | None:
-        """The value of a row; None when there is none, or a damaged one."""
+        """Return the value of a row, or None when there is none, or a damaged one."""
         row = self._rows.get(self.prefix + key) if self.may_have(key) else None
         return None if row is None else self._sound(key, row)
 
@@ -197,7 +197,7 @@ class LocalTable(Generic[R]):
         return {key: new for key, _, old in self.read(list(self.keys)) if (new := change(old)) != old}
 
     def has_room(self, key: bytes, most: int) -> bool:
-        """True if the table has this row, or fewer than `most`."""
+        """Return True if the table has this row, or fewer than `most`."""
         return key in self.keys or len(self.keys) < most
 
     def remove(self, batch: Mapping[bytes, bytes]) -> None:
@@ -267,7 +267,7 @@ def living_record(
 def living_related(
     tables: ReadTables, request: CheckRequest, own: OwnRelated, tombstones: ActiveTombstones, now: int
 ) -> Related:
-    """The records that the aliases of a check lead to, in the cluster's tables and the node's own."""
+    """Return the records that the aliases of a check lead to, in the cluster's tables and the node's own."""
     related = read_related(tables, request.aliases, now)
     for kind, key, local in own:
         if (record := living_record(tables, key, local, tombstones, now)[1]) is not None:

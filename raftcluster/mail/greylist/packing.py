@@ -52,7 +52,7 @@ class Screen:
         self.index = index
 
     def network(self, client: str) -> bytes | None:
-        """The network of a client."""
+        """Return the network of a client."""
         settings = self.current.settings
         try:
             network = _wide_network(client, settings.network6) or network_of(
@@ -63,7 +63,7 @@ class Screen:
             return None
 
     def name(self, name: str | None, client: str) -> tuple[bytes, bool, bool] | None:
-        """The pool, whether the client is on an access line, and whether both hold for every client of that name."""
+        """Return a name's pool, whether it must wait longer, and whether both are independent of the address."""
         if _is_provider(name) or self.index.has_name(name):
             return None
         if not name:
@@ -80,14 +80,14 @@ class Screen:
         return normal, plain, service_of(plain)
 
     def recipient(self, recipient: str | bytes) -> RecipientForms | None:
-        """The forms of a recipient."""
+        """Return the forms of a recipient."""
         if not recipient:
             return None
         forms = recipient_forms(recipient)
         return None if forms.normal.startswith(ROLES) or self.index.has_recipient(forms.normal) else forms
 
     def is_usual(self, request: CheckRequest) -> bool:
-        """True if nothing about the client, its name or the addresses may exempt a request."""
+        """Return True if nothing about the client, its name or the addresses may exempt a request."""
         name = request.mail.client_name
         if request.recipient.startswith(ROLES) or _is_provider(name):
             return False

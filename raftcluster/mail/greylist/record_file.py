@@ -69,7 +69,7 @@ Put = Callable[[list[list[Value]], list[Value] | None], list[int]]
 
 
 def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
-    """The lines of a file with all records that `page(after=...)` returns."""
+    """Return the lines of a file with all records that `page(after=...)` returns."""
     if form not in ("jsonl", "csv"):
         raise Rejected(f"no format {form!r:.20}", subject="format", remedy="jsonl or csv")
     return _written(header, page, form)
@@ -303,7 +303,7 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[list[Value]]]:
 
 
 def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = "") -> str:
-    """One line. In CSV a header or trailer begins with its `tag`."""
+    """Format one line of the file. In CSV, a header or trailer begins with its `tag`."""
     if form == "jsonl":
         return json.dumps(dict(zip(names, values, strict=True))) + "\n"
     cells = [
@@ -317,7 +317,10 @@ def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = 
 
 
 def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> list[Any]:
-    """The values in a line that `_line` made. Raises `ValueError`, `TypeError` or `LookupError` for any other."""
+    """Return the values in a line that `_line` made.
+
+    Raises `ValueError`, `TypeError` or `LookupError` for any other.
+    """
     if form == "jsonl":
         found = json.loads(line)
         if len(found) != len(names):
@@ -340,7 +343,7 @@ def _from_cell(name: str, cell: str) -> Any:
 
 
 def _cells(line: str) -> list[str]:
-    """The cells of a line of CSV, which a spreadsheet may have saved with semicolons."""
+    """Return the cells of a line of CSV, which a spreadsheet may have saved with semicolons."""
     try:
         (cells,) = csv.reader([line], delimiter=";" if ";" in line.partition(",")[0] else ",", strict=True)
     except csv.Error as wrong:

@@ -218,7 +218,7 @@ class Records:
         return bytes(key)
 
     def header(self) -> dict[str, Value]:
-        """The values in the first line of an export."""
+        """Return the values in the first line of an export."""
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
             settings = read_settings(tables).settings
@@ -290,7 +290,7 @@ class Records:
     aput_clients = twin(put_clients)
 
     def acts(self, *, after: int = 0, limit: int = limits.SCAN_ROWS) -> list[RecordsAct]:
-        """Up to `limit` removals and imports after the number `after`, in order."""
+        """Return up to `limit` removals and imports after the number `after`, in order."""
         after = to_count(after, "after")
         limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_acts(tables, after, limit))
@@ -298,7 +298,7 @@ class Records:
     aacts = twin(acts)
 
     def _selected(self, named: dict[str, str | None]) -> Selection:
-        """The selection for `forget`: one triplet, if exactly that is named."""
+        """Return the selection for `forget`: one triplet, if exactly that is named."""
         match {name: value for name, value in named.items() if value is not None}:
             case {"client": client, "sender": sender, "recipient": recipient, **others} if (
                 not others and "/" not in client

@@ -51,7 +51,7 @@ class CheckRequest:
     triplet: bytes
     """The packed triplet as a record stores it. It is empty under the setting `privacy`."""
     is_access_line = False
-    """The command has the flag `ACCESS_LINE`. Set with the aliases."""
+    """True if the client must wait longer, so that the command has the flag `ACCESS_LINE`."""
     is_authentic = False
     """SPF has passed, so the mail may be a correspondent's whatever the client's name. Set only in a repetition."""
     follows_deferral = False
@@ -125,7 +125,7 @@ class CheckRequest:
             self._allow = known
 
     def _networks(self) -> list[bytes]:
-        """The client's networks under the present and the former widths."""
+        """Return the client's networks under the present and the former widths."""
         settings = self.current.settings
         widths = ((settings.network4, settings.network6), *self.current.former_widths)
         return list(dict.fromkeys(network_of(self.client, *each) for each in widths))
@@ -185,7 +185,7 @@ class CheckRequest:
         return b"".join(FORMER + key_of(pack_triplet(each, self.sender, self.recipient)) for each in formers)
 
     def repeated(self, mail: Mail, *, is_authentic: bool = False) -> CheckRequest:
-        """The request that follows this one, now that DNS has answered."""
+        """Return the request that follows this one, now that DNS has answered."""
         repetition = copy(self)
         repetition.mail = mail
         repetition.is_authentic = is_authentic
@@ -196,7 +196,7 @@ class CheckRequest:
         return repetition
 
     def next_operation(self) -> None:
-        """Take a new request id: the previous operation has been answered with newer settings."""
+        """Derive a new request id, because the check is submitted again with newer settings or an answer from DNS."""
         if self.operation is not None:
             self.operation = _derived(self.operation, self.current.revision.to_bytes(8, "big"))
 

@@ -46,7 +46,7 @@ class Verdict:
 
 
 def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
-    """The verdict when neither the cluster nor the node has decided. `delay` and `text` are the settings."""
+    """Return the verdict when neither the cluster nor the node has decided. `delay` and `text` are the settings."""
     if action == PASS:
         return Verdict(action=PASS, reason=reason, degraded=True)
     seconds = math.ceil(delay)

@@ -17,7 +17,7 @@ _KEY: Final = re.compile(r"(?<![\w-])(?=[a-z]*[0-9])[a-z0-9]{20,}(?=\.)|(?<![\w-
 
 
 def entry_of(client: ClientAddress) -> str:
-    """The labels that stand for a client before a zone."""
+    """Return the reversed address under which block lists have a client, such as `7.2.0.192`."""
     return client.reverse_pointer.rsplit(".", 2)[0]
 
 
@@ -27,10 +27,10 @@ def is_listing(addresses: Iterable[str]) -> bool:
 
 
 def refusal(addresses: Iterable[str]) -> str:
-    """The code with which a list refuses the question, or empty."""
+    """Return the code with which a list refuses the question, or an empty text."""
     return next(filter(_REFUSAL.fullmatch, addresses), "")
 
 
 def without_keys(zones: str) -> str:
-    """Zones with `***` for each label that looks like an access key."""
+    """Replace each label of these zones that looks like an access key by `***`."""
     return _KEY.sub("***", zones)

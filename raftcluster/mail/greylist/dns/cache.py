@@ -18,7 +18,7 @@ class Cache(Generic[K, V]):
         self._free = most_bytes
 
     def get(self, key: K) -> V | None:
-        """The value, unless it has expired."""
+        """Return the value, unless it has expired."""
         entry = self._entries.get(key)
         return entry[1] if entry is not None and time.monotonic() < entry[0] else None
 

@@ -33,9 +33,15 @@ class SpfResult(NamedTuple):
     """The statement of a sender's domain about a client."""
 
     result: str = ""
-    """As in RFC 7208: pass, fail, softfail, neutral, none, permerror, temperror. Empty if not looked up."""
+    """The result of RFC 7208: pass, fail, softfail, neutral, none, permerror or temperror.
+
+    It is empty if SPF was not looked up.
+    """
     named_as: Literal["", "host", "range"] = ""
-    """The way in which the record names a client that passes. Empty if it might let any client pass, as `+all` does."""
+    """Whether the record lists a passing client as a single host or within a range.
+
+    It is empty if the record might let any client pass, as `+all` does.
+    """
     domains: tuple[str, ...] = ()
     """The domains whose records led to the match. The sender's comes first, followed by those that it includes."""
 
@@ -44,14 +50,14 @@ class CompiledSpf(NamedTuple):
     """A domain's results for the clients of one IP version."""
 
     starts: list[bytes]
-    """Packed addresses in order. Each begins a range that ends before the next."""
+    """The packed addresses at which the ranges begin, in order. Each range ends where the next begins."""
     results: list[SpfResult | None]
     """The result for each range, or None where the compiled terms do not decide."""
     is_complete: bool
     """False if further answers would let more terms be compiled."""
 
     def result(self, client: bytes) -> SpfResult | None:
-        """The result for a packed address."""
+        """Return the result for a packed address."""
         return self.results[bisect_right(self.starts, client) - 1]
 
 

@@ -1,4 +1,4 @@
-"""The name servers of a node, and the questions that the system's resolver is spared."""
+"""Finds the name servers of a node, and decides which questions are not worth sending to the system's resolver."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Nameservers(NamedTuple):
         return cls(() if keyword == "system" else tuple(_address(word, subject) for word in words))
 
     def servers(self) -> tuple[Server, ...]:
-        """The addresses, or those that /etc/resolv.conf has now."""
+        """Return the addresses, or those that /etc/resolv.conf has now."""
         if self.addresses:
             return self.addresses
         try:
@@ -60,16 +60,16 @@ class Nameservers(NamedTuple):
             return ()
 
     def may_ask_for(self, name: str) -> bool:
-        """False for a reserved name, unless the operator has chosen the servers."""
+        """Return False for a reserved name, unless the operator has chosen the servers."""
         return bool(self.addresses) or not _RESERVED.search(name)
 
     def may_ask_about(self, client: ClientAddress) -> bool:
-        """False for a private or reserved address, unless the operator has chosen the servers."""
+        """Return False for a private or reserved address, unless the operator has chosen the servers."""
         return bool(self.addresses) or client.is_global
 
 
 def client_address(client: str) -> ClientAddress:
-    """A valid address without its zone; an IPv4 address mapped into IPv6 is IPv4."""
+    """Parse a client's address. Its zone is dropped, and an IPv4 address that is mapped into IPv6 becomes IPv4."""
     address = ip_address(client.partition("%")[0])
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 

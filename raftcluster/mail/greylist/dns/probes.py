@@ -113,7 +113,7 @@ class Probes:
 async def _works(server: Server) -> bool:
     """Return True if the server finds out, within a check's wait, that a name does not exist.
 
-    The name is chosen so that no cache has it and nobody can register it.
+    The name is random, so that no cache has it, and it cannot be registered.
     """
     for _ in range(DNS_PROBES):
         question = to_question(os.urandom(2), f"_probe-{os.urandom(6).hex()}.com", "A")

@@ -64,17 +64,17 @@ class CachingResolver:
         """The servers whose last probes have failed. They are asked after the others."""
 
     async def query(self, name: str, kind: str) -> Texts:
-        """The records of the kind A, AAAA, MX, PTR or TXT."""
+        """Return the records of the kind A, AAAA, MX, PTR or TXT."""
         key = (name.lower().rstrip("."), kind)
         return (self.cached(key) or await self.fetch(key)).texts
 
     async def query_block_list(self, name: str) -> Texts:
-        """The addresses that a block list has under this name."""
+        """Return the addresses that a block list has under this name."""
         key = (name.lower().rstrip("."), "A")
         return (self.cached(key) or await self.fetch(key, is_block_list=True)).texts
 
     def cached(self, key: Key) -> CachedAnswer | None:
-        """The answer, if the cache has it."""
+        """Return the answer, if the cache has it."""
         if (answer := self._cache.get(key)) is not None:
             self._cache.touch(key)
         return answer
@@ -231,5 +231,5 @@ async def _exchange_by_tcp(server: Server, question: bytes) -> bytes:
 
 
 def _size(texts: Texts) -> int:
-    """The approximate memory of a cached answer."""
+    """Return the approximate memory of a cached answer."""
     return 500 + (60 * len(texts) + sum(map(len, texts)) if texts else 0)

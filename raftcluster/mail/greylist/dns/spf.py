@@ -1,4 +1,4 @@
-"""SPF (RFC 7208), evaluated by spftrace. Thread: the resolver's event loop.
+"""Evaluates SPF (RFC 7208) with the library spftrace, on the resolver's event loop.
 
 A spam domain can publish any record, so a pass alone says little. The trace of the evaluation tells which term has
 matched.
@@ -36,11 +36,12 @@ them."""
 
 
 WIDEST: Final = {4: 13, 6: 32}
-"""IP version -> prefix length of the widest range that is taken for one sender's."""
+"""For each IP version, a range with a shorter prefix than this is too wide to be one sender's servers."""
 NARROWEST: Final = {4: 29, 6: 120}
-"""A narrower range counts as a single host."""
+"""For each IP version, a range with a longer prefix than this counts as a single host."""
 
-_LOCAL_PART_BYTES: Final = 64  # RFC 5321, 4.5.3.1.1
+_LOCAL_PART_BYTES: Final = 64
+"""A local part is at most this long (RFC 5321, 4.5.3.1.1)."""
 _LABELS: Final = re.compile(r"(?:[!-\-/-~]{1,63}(?:\.|\Z))*")
 _MACRO_OF_CLIENT: Final = re.compile(r"%\{[hls]", re.IGNORECASE)
 _UNKNOWN: Final = "unknown"
@@ -72,7 +73,8 @@ class Budget:
     def add_answer(self, kind: str, texts: list[str]) -> None:
         """Count the records of an answer."""
         if kind == "TXT":
-            self._networks += len(texts) + sum(map(len, texts)) // 200  # An SPF record among them brings the test.
+            # The limit is checked later, when an SPF record among these texts is counted.
+            self._networks += len(texts) + sum(map(len, texts)) // 200
         else:
             self.add(networks="".join(texts).count(".") if kind == "MX" else len(texts))
 
@@ -81,7 +83,7 @@ class Budget:
         self.add(terms=record.count(" ") + 1, macros=record.count("%"), size=len(record))
 
     def add(self, *, networks: int = 0, terms: int = 0, macros: int = 0, size: int = 0) -> None:
-        """Count these."""
+        """Add these amounts, and raise `SpfPermError` if a limit is exceeded."""
         self._networks += networks
         self._terms += terms
         self._macros += macros
@@ -125,7 +127,7 @@ class _Transport(spftrace.BaseResolver):
         return record
 
     def _is_other_network(self, term: str) -> bool:
-        """True for a valid term `ip4` or `ip6` that does not have the client."""
+        """Return True for a valid term `ip4` or `ip6` that does not have the client."""
         if (network := network_of(term)) is None:
             return False
         return network.bits != self._bits or bool((network.address ^ self._client) >> (network.bits - network.prefix))
@@ -133,12 +135,12 @@ class _Transport(spftrace.BaseResolver):
 
 class _Evaluator(spftrace.Evaluator):
     async def check_host(self, ip: Any, domain: str, sender: str, helo: str, use_exp: bool = False) -> Any:
-        """Without the explanation of a failure: nobody reads it, and its server may be slow."""
+        """Evaluate without fetching the explanation of a failure, which is not used and may be slow to come."""
         return await super().check_host(ip, domain, sender, helo, use_exp=False)
 
 
 def network_of(term: str) -> Network | None:
-    """None for any other term."""
+    """Parse a valid term `ip4` or `ip6`. Return None for any other term."""
     if found := _NETWORK.fullmatch(term.lower()):
         qualifier, version, address, prefix = found.groups()
         family, bits = (socket.AF_INET, 32) if version == "4" else (socket.AF_INET6, 128)
@@ -149,24 +151,24 @@ def network_of(term: str) -> Network | None:
 
 
 def number_of(address: str) -> int:
-    """A valid address of either version as a number."""
+    """Return a valid address of either version as a number."""
     return int.from_bytes(socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address))
 
 
 def named_pass(version: int, prefix: int, domains: tuple[str, ...]) -> SpfResult:
-    """The result for a client in a network that the last of the domains permits."""
+    """Return the result for a client in a network that the last of the domains permits."""
     if prefix < WIDEST[version]:
         return SpfResult("pass")
     return SpfResult("pass", "range" if prefix <= NARROWEST[version] else "host", domains)
 
 
 def records_among(texts: list[str]) -> list[str]:
-    """The SPF records among those of the kind TXT."""
+    """Return the SPF records among those of the kind TXT."""
     return [each for each in texts if each[:7].lower() in ("v=spf1", "v=spf1 ")]
 
 
 def _for_macros(text: str, longest: int) -> str:
-    """The text if it can be part of a domain name, otherwise a word that stands for it."""
+    """Return the text if it can be part of a domain name, otherwise a word that stands for it."""
     return text if len(text) <= longest and _LABELS.fullmatch(text) else _UNKNOWN
 
 
@@ -206,7 +208,7 @@ async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo:
 
 
 async def ranges(resolver: Resolver, domain: str) -> list[str]:
-    """The networks that a domain's record, and those that it includes, permit by `ip4` and `ip6`. Raises `Unavailable`.
+    """Return the networks that a domain's record and its includes permit by `ip4` and `ip6`, or raise `Unavailable`.
 
     Terms after a prohibition are left out, because it may overlap them.
     """
@@ -229,7 +231,7 @@ async def ranges(resolver: Resolver, domain: str) -> list[str]:
 
 
 async def _terms(resolver: Resolver, name: str) -> list[spftrace.Term]:
-    """The terms of a record in the order of their evaluation. Raises `Unavailable`."""
+    """Return the terms of a record in the order of their evaluation. Raises `Unavailable`."""
     texts = await resolver.query(name, "TXT")
     if texts is None:
         raise Unavailable(f"no name server answered for {name}", subject=name)

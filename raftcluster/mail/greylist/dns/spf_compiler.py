@@ -26,7 +26,8 @@ from raftcluster.mail.greylist.dns import spf
 from raftcluster.mail.greylist.dns.facts import ClientAddress, CompiledSpf, SpfResult
 from raftcluster.mail.greylist.dns.resolver import CachedAnswer, CachingResolver, Texts
 
-_NETWORK_BYTES: Final = len(" +ip6:/128") + 45  # The longest term of a network.
+_NETWORK_BYTES: Final = len(" +ip6:/128") + 45
+"""A term `ip4` or `ip6` is at most this long."""
 
 
 class _Stop(Exception):
@@ -39,13 +40,13 @@ class _Record(NamedTuple):
     terms: list[spf.Network | spftrace.Term]
     redirect: spftrace.Term | None
     others: str
-    """Its text without the networks."""
+    """The record's text without its terms `ip4` and `ip6`."""
     overlap: int
-    """No client is in more of its networks."""
+    """A client is in at most this many of the record's networks."""
 
 
 class Compiler:
-    """One walk for one client."""
+    """Compiles a domain's records once, and asks DNS only for what one client needs."""
 
     def __init__(self, resolver: CachingResolver, client: ClientAddress) -> None:
         self._resolver = resolver
@@ -60,10 +61,10 @@ class Compiler:
         self._questions = self._dns_terms = 0
         self.end = time.monotonic() + limits.SPF_SECONDS
         self.expires = math.inf
-        """The moment at which the first of the answers does."""
+        """The moment of `time.monotonic()` at which the first of the used answers expires."""
 
     async def compile(self, domain: str) -> CompiledSpf:
-        """The ranges of a domain in lower case."""
+        """Compile the records of a domain, whose name must be in lower case."""
         otherwise = None
         with suppress(_Stop, spftrace.SpfError):
             otherwise = SpfResult(await self._add_record((domain,), None))
@@ -79,11 +80,11 @@ class Compiler:
         return CompiledSpf(starts, results, self._is_complete)
 
     def size(self) -> int:
-        """The approximate memory of the compiled records."""
+        """Return the approximate memory of the compiled records."""
         return 600 + 200 * len(self._ranges) + sum(200 + len(name) for name, _ in self._answers)
 
     async def query(self, name: str, kind: str) -> Texts:
-        """The resolver for an evaluation that follows, so that no question is sent twice, whatever its time to live."""
+        """Answer a later evaluation's question from the compiler's answers if possible, so that none is sent twice."""
         answer = self._answers.get((name.lower().rstrip("."), kind))
         return await self._resolver.query(name, kind) if answer is None else answer.texts
 
@@ -167,7 +168,10 @@ def _ends(address: int, free_bits: int) -> tuple[int, int]:
 
 
 def _record(text: str, bits: int) -> _Record:
-    """Raises `SpfError` if it is invalid or too large."""
+    """Parse a record for clients whose addresses have this many bits.
+
+    Raises `SpfError` if it is invalid or too large.
+    """
     words = [(each, spf.network_of(each)) for each in text.split(" ") if each]
     others = " ".join(word for word, network in words if network is None)
     spf.Budget().add_terms(others)

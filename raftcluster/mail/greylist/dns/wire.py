@@ -1,4 +1,4 @@
-"""A stub resolver's questions and answers as bytes (RFC 1035, section 4). Pure.
+"""Writes DNS questions and reads their answers (RFC 1035, section 4).
 
 A sender's domain writes the answers. dnspython and pycares build objects for all that one contains, without a limit on
 the work, and pycares withholds the lifetime of an absence. This reader takes only what SPF and block lists need, and
@@ -23,7 +23,8 @@ DNS_CACHE_SECONDS: Final = 3_600.0
 
 
 KINDS: Final = {"A": 1, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28}
-UDP_BYTES: Final = 1_232  # fits every link that carries IPv6
+UDP_BYTES: Final = 1_232
+"""The node accepts UDP answers of this size, which fits every link that carries IPv6."""
 
 # Kinds and the class of records.
 _NS: Final = 2
@@ -51,7 +52,7 @@ class DnsAnswer(NamedTuple):
     """A server's records for one question."""
 
     texts: list[str] | None
-    """Addresses, names, or the joined strings of TXT. Empty if there are none; None if there are too many to read."""
+    """The addresses, names or TXT strings. The list is empty if there are none, and None if there are too many."""
     lifetime: float
 
 
@@ -68,7 +69,7 @@ def to_question(id: bytes, name: str, kind: str) -> bytes:
 
 
 def is_truncated(message: bytes) -> bool:
-    """True if the whole answer has to be fetched by TCP."""
+    """Return True if the whole answer has to be fetched by TCP."""
     return bool(int.from_bytes(message[2:4]) & _TRUNCATED)
 
 
@@ -122,7 +123,7 @@ def _proves_absence(flags: int, authority_kinds: set[int]) -> bool:
 
 
 class _Reader:
-    """Raises `OverflowError` beyond `DNS_ANSWER_RECORDS` and `DNS_ANSWER_PARTS`."""
+    """Reads one DNS message. It raises `OverflowError` beyond `DNS_ANSWER_RECORDS` or `DNS_ANSWER_PARTS`."""
 
     def __init__(self, message: bytes) -> None:
         self._message = message
@@ -131,7 +132,7 @@ class _Reader:
         """The kinds of the records in the authority section, which is read only if the wanted records are missing."""
 
     def answer(self, at: int, wanted: int, answers: int, authorities: int) -> DnsAnswer:
-        """The server has followed aliases, so the owners of the records do not matter."""
+        """Read the records of the `wanted` kind. Their names are ignored, because the server has followed any CNAME."""
         if answers + authorities > DNS_ANSWER_RECORDS:
             raise OverflowError
         message = self._message
@@ -174,7 +175,7 @@ class _Reader:
         raise OverflowError
 
     def _name(self, at: int, *, follow: bool) -> tuple[str, int]:
-        """The name, and the place behind it. Without `follow` it ends at a pointer."""
+        """Return the name, and the place behind it. Without `follow` it ends at a pointer."""
         message = self._message
         labels = list[bytes]()
         for _ in self._steps:

@@ -17,7 +17,8 @@ from typing import Final
 
 from raftcluster.mail.greylist.importers.sources import output_of, text_lines
 
-_MAGIC: Final = bytes.fromhex("00053162")  # of a B-tree, in the byte order of its host
+_MAGIC: Final = bytes.fromhex("00053162")
+"""This number marks a B-tree file, which has it in the byte order of the host that wrote it."""
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-9a-f]{2})")
 _DUMP: Final = (
     "\n"
@@ -49,7 +50,7 @@ def is_database(path: Path) -> bool:
 
 
 def to_dump(files: list[Path]) -> Iterator[str]:
-    """The lines of the dump of databases in one directory, which is only read. Raises `OSError`, `Rejected`."""
+    """Yield the lines of the dump of databases in one directory, which is only read. Raises `OSError`, `Rejected`."""
     with TemporaryDirectory(prefix="raftcluster-") as copy:
         for file in files:
             shutil.copyfile(file, Path(copy, file.name))
@@ -69,7 +70,7 @@ def to_dump(files: list[Path]) -> Iterator[str]:
 
 
 def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
-    """The keys and values in one or more dumps, made with or without `-p`."""
+    """Yield the keys and values in one or more dumps, made with or without `-p`."""
     decode: Callable[[str], bytes] = bytes.fromhex
     key = None
     is_data = False

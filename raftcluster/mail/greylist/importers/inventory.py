@@ -20,9 +20,11 @@ MOVE_IN_SKIPPED: Final = 10_000
 
 ROW_ERRORS: Final = (ValueError, LookupError, OverflowError, Rejected)
 """The errors for which a single row is skipped."""
-_SPREADSHEET_DAYS: Final = range(30_000, 80_000)  # the years 1982 to 2119
+_SPREADSHEET_DAYS: Final = range(30_000, 80_000)
+"""A number in this range is taken for a spreadsheet's date, which covers the years 1982 to 2119."""
 _SPREADSHEET_EPOCH: Final = "1899-12-30"
-_EARLIEST: Final = 10**8  # in 1973; a lower number is no time in seconds
+_EARLIEST: Final = 10**8
+"""A lower number is not taken for a Unix time, because that would be before March 1973."""
 
 TripletHistory = tuple[float, float, bool]
 """The first and the last attempt, and True if it has passed."""
@@ -30,31 +32,31 @@ TripletHistory = tuple[float, float, bool]
 
 @dataclass
 class Inventory:
-    """All that was read. A client is an address, or a network with its prefix length."""
+    """Everything that was read from the previous greylister. A client is an address, or a network with its length."""
 
     port: str = ""
     """The port or the name of the socket at which Postfix asks the predecessor."""
     sources: list[str] = field(default_factory=list)
     triplets: Spool[tuple[str, bytes, bytes, TripletHistory]] = field(default_factory=Spool)
-    """Client, sender, recipient."""
+    """Each item has the client, the sender, the recipient and the history of one triplet."""
     inherited: Spool[tuple[bytes, TripletHistory]] = field(default_factory=Spool)
     """Records that are no triplets, by their keys under `scheme`."""
     scheme: KeyScheme | None = None
     clients: Spool[tuple[str, int, bool, float]] = field(default_factory=Spool)
-    """Client, its counted passes, True if it is exempt by them, the time of the last one."""
+    """Each item has a client, the number of its passes, whether they exempt it, and the time of the last one."""
     settings: dict[str, Value] = field(default_factory=dict)
     """The settings that the operator has chosen."""
     defaults: dict[str, Value] = field(default_factory=dict)
-    """The predecessor's own choice for the others."""
+    """The predecessor's defaults, which applied to the settings that the operator has not chosen."""
     lists: list[tuple[Path, str]] = field(default_factory=list)
-    """Whitelists, each about `client` or `recipient`."""
+    """The files of the whitelists, each with what it is about, which is `client` or `recipient`."""
     entries: list[dict[str, Value]] = field(default_factory=list)
     """List entries that are in no file."""
     skipped: list[dict[str, str]] = field(default_factory=list)
     unnamed: int = 0
     """The number of wrong rows for which `skipped` had no room."""
     notes: list[str] = field(default_factory=list)
-    """Changes for the operator."""
+    """Remarks for the operator, mostly about what works differently after the move."""
 
     def skip(self, what: str | bytes, why: str | Exception) -> None:
         """Note something that is not taken."""
@@ -64,14 +66,17 @@ class Inventory:
         )
 
     def skip_row(self, what: str | bytes, why: str | Exception) -> None:
-        """`skip` for rows, of which there may be millions."""
+        """Note a row that is not taken.
+
+        Beyond `MOVE_IN_SKIPPED`, rows are only counted, since there may be millions.
+        """
         if len(self.skipped) < MOVE_IN_SKIPPED:
             self.skip(what, why)
         else:
             self.unnamed += 1
 
     def setting(self, name: str) -> Value:
-        """The value that was in force."""
+        """Return the value that a setting had in the previous greylister."""
         return self.settings.get(name, self.defaults[name])
 
 
@@ -93,7 +98,7 @@ def to_time(text: str) -> float:
 
 
 def to_client(text: str) -> str:
-    """A client; the first three parts of an IPv4 address, or four of an IPv6 address, are a network."""
+    """Complete three parts of an IPv4 address, or four of an IPv6 address, to a network. Other text is unchanged."""
     if text.count(".") == 2 and "/" not in text:
         return f"{text}.0/24"
     return f"{text}::/64" if text.count(":") == 3 and "::" not in text else text

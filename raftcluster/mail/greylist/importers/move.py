@@ -1,4 +1,8 @@
-"""The move: read all, then change the settings, merge the records, and import the lists. Each step may be repeated."""
+"""Moves in from another greylister.
+
+The move reads everything first. It then changes the settings, merges the records, and imports the lists. Each step may
+be repeated.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +31,10 @@ from raftcluster.mail.greylist.machine.settings import NAMES, Settings
 from raftcluster.mail.greylist.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
-_REST: Final = 1.5  # times the duration of a command, so that most checks meet none
-_REST_SECONDS: Final = 0.15  # at most: a longer command has waited for the network or the disk
+_REST: Final = 1.5
+"""After each command the move pauses for this multiple of its duration, so that most checks are not held up."""
+_REST_SECONDS: Final = 0.15
+"""No pause is longer than this, because a slower command has mostly waited for the network or the disk."""
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
@@ -156,7 +162,7 @@ def _paced(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
 
 
 class _Move:
-    """The changes of the cluster. A part that the cluster rejects is skipped, and the others are still taken."""
+    """Makes the changes in the cluster. A setting or list file that is rejected is skipped, and the move goes on."""
 
     def __init__(self, greylist: Any, found: Inventory, dry_run: bool, origin: dict[str, str]) -> None:
         self._greylist = greylist
@@ -169,7 +175,7 @@ class _Move:
             if isinstance(present, Mapping)
             else present
         )
-        """As they are by now, or would be in a dry run."""
+        """The cluster's settings after the changes so far. In a dry run, they are what those changes would give."""
 
     def take_settings(self) -> None:
         """Take the operator's choices, and a longer life in any case: known senders would be dropped without it."""
@@ -198,7 +204,7 @@ class _Move:
             rows.drop_inherited()
 
     def take_records(self, rows: InventoryRows, description: str) -> int:
-        """Returns the number of records that an operator has had forgotten here."""
+        """Merge the records and clients. Return how many were left out because the cluster has forgotten them."""
         api = self._greylist.records
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighbouring keys share pages of the table, and neighbouring times share rows of the expiry index.
@@ -229,7 +235,7 @@ class _Move:
         return taken
 
     def take_entries(self) -> int:
-        """Returns their number."""
+        """Add the valid list entries that belong to no file, and return their number."""
         valid = {}
         for entry in self._found.entries:
             try:

@@ -22,7 +22,8 @@ from raftcluster.mail.greylist.key_schemes import KeyScheme, inherited_key
 _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.+)")
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")
 _HASH: Final = re.compile(rb"[0-9a-f]{40}")
-_PASSES_MAX: Final = 10**8  # A greater number is a time.
+_PASSES_MAX: Final = 10**8
+"""From this value on, the first number of a row is a time and not a count of passes."""
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:

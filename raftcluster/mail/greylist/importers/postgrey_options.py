@@ -17,7 +17,8 @@ from raftcluster.mail.greylist.importers.sources import read_options
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR
 
 ETC: Final = Path("/etc")
-_DIRECTORIES: Final = (Path("/var/lib/postgrey"), Path("/var/spool/postfix/postgrey"))  # Debian's, and the others'
+_DIRECTORIES: Final = (Path("/var/lib/postgrey"), Path("/var/spool/postfix/postgrey"))
+"""postgrey keeps its databases in the first directory on Debian, and in the second elsewhere."""
 _FIRST_USER: Final = 1000
 _SHORT: Final = {"i": "inet", "u": "unix", "d": "daemonize", "v": "verbose", "q": "quiet"}
 _VARIABLES: Final = {
@@ -32,11 +33,14 @@ _OF_THE_PROCESS: Final = frozenset(
 )
 
 Options = dict[str, list[str]]
-"""Name -> its values in order; empty text for a switch."""
+"""Maps each option's name to its values in order. The value of a switch is an empty text."""
 
 
 def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
-    """The options in `config`; or those of the process that uses `source`; or those in the distribution's file."""
+    """Return postgrey's options from the file `config`.
+
+    Without one, they come from the running postgrey that uses `source`, or else from the distribution's file.
+    """
     if config is None:
         for pid, options in _running():
             if source is None or directory_of(options).resolve() in (source.resolve(), source.resolve().parent):
@@ -52,14 +56,14 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
 
 
 def directory_of(options: Options) -> Path:
-    """The directory of the databases."""
+    """Return the directory of the databases."""
     return (
         Path(options["dbdir"][-1]) if "dbdir" in options else next(filter(Path.exists, _DIRECTORIES), _DIRECTORIES[0])
     )
 
 
 def translate(options: Options, found: Inventory) -> None:
-    """Enter the settings, and skip the options that have none."""
+    """Add the settings for these options to the inventory, and note the options that have no equivalent."""
     found.defaults = {
         "delay": 300,
         "window": 2 * DAY,
@@ -94,7 +98,7 @@ def _running() -> Iterator[tuple[str, Options]]:
 
 
 def _from_file(path: Path) -> Options:
-    """The options in a file of shell variables, a systemd unit, or a file with the command line alone."""
+    """Return the options in a file of shell variables, a systemd unit, or a file with the command line alone."""
     try:
         words = shlex.split(read_options(path).replace("\\\n", " "), comments=True)
     except ValueError as error:
@@ -108,7 +112,8 @@ def _from_file(path: Path) -> Options:
             variables[name] = assignment[2]
         elif not re.fullmatch(r"export|\[\w+\]", text):
             variables[name] = f"{variables.get(name, '')} {text}"
-    if variables.get("POSTGREY_TYPE", "").strip() in ("unix", "inet"):  # Such a file has both, and the type chooses.
+    # Such a file names both a port and a socket, and the type chooses between them.
+    if variables.get("POSTGREY_TYPE", "").strip() in ("unix", "inet"):
         variables.pop("POSTGREY_PORT" if "unix" in variables["POSTGREY_TYPE"] else "POSTGREY_SOCKET", None)
     options: Options = {}
     for name, value in variables.items():
@@ -118,7 +123,7 @@ def _from_file(path: Path) -> Options:
 
 
 def _from_line(line: str) -> Options:
-    """The options in a line without quoting, as a process shows it: a value ends at the next option."""
+    """Return the options in a line without quoting, as a process shows it: a value ends at the next option."""
     options: Options = {}
     _, *parts = re.split(r"(?:^|\s)--?([a-z][a-z0-9-]*)(?:=|(?=\s|$))", line)
     for name, text in zip(parts[::2], parts[1::2], strict=True):
@@ -136,7 +141,7 @@ def _text(value: str) -> dict[str, Value]:
 
 
 def _header(value: str) -> dict[str, Value]:
-    """The header's text, without the version and the date."""
+    """Return the header's text, without the version and the date."""
     name, _, text = value.partition(":")
     if name.lower() != "x-greylist":
         raise ValueError(name)

@@ -12,7 +12,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers.sources import BLOCK_BYTES, output_of
 
 Item = tuple[bytes, bytes, float | None]
-"""Key, value, and the time at which they expire."""
+"""An item has a key, its value, and the Unix time at which it expires, or None."""
 
 _STRING = 0
 _EXPIRY_MS = 0xFC
@@ -45,13 +45,14 @@ _SKIPPED: Final = {
 repetitions of their content. `m` stands for a module's fields, each after its type, up to the type 0.
 """
 _MODULE_FIELDS: Final = {1: "n", 2: "n", 3: "4", 4: "8", 5: "s"}
-_SERVER_KEYS: Final = 20_000  # asked for in one run of the tool
+_SERVER_KEYS: Final = 20_000
+"""One run of `redis-cli` asks for this many keys."""
 
 
 def from_file(content: IO[bytes]) -> Iterator[Item]:
-    """The strings of all databases. Raises `ValueError` where the rest cannot be read."""
+    """Yield the strings of all databases. Raises `ValueError` where the rest cannot be read."""
     file = _Reader(content)
-    file.take(9)  # the name and version of the format
+    file.take(9)  # Skip the name and the version of the format.
     expires = None
     while (kind := file.take(1)[0]) != _END:
         if kind == _STRING:
@@ -69,7 +70,7 @@ def from_file(content: IO[bytes]) -> Iterator[Item]:
 
 
 def from_server(address: str, pattern: str) -> Iterator[Item]:
-    """The numbers whose keys match, at `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected`."""
+    """Yield the numbers whose keys match, at `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected`."""
     if "@" in address and "://" in address:
         raise Rejected(
             "other users can see a password in a command line",
@@ -97,13 +98,13 @@ def from_server(address: str, pattern: str) -> Iterator[Item]:
 
 
 class _Reader:
-    """A place in an RDB file. Raises `ValueError` beyond its end."""
+    """Reads an RDB file from front to back. It raises `ValueError` if the file ends too early."""
 
     def __init__(self, content: IO[bytes]) -> None:
         self._content = content
 
     def take(self, count: int) -> bytes:
-        """The next bytes; empty if they are more than a block, which no key or time is."""
+        """Return the next bytes. The result is empty if they are more than a block, which no key or time is."""
         taken = b""
         for left in range(count, 0, -BLOCK_BYTES):
             if len(taken := self._content.read(min(left, BLOCK_BYTES))) < min(left, BLOCK_BYTES):
@@ -121,7 +122,7 @@ class _Reader:
         return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
 
     def string(self) -> bytes:
-        """A string; empty if it is compressed, which neither a hash nor a time can be."""
+        """Return a string. The result is empty if it is compressed, which neither a hash nor a time can be."""
         first = self.take(1)[0]
         if first < 0xC0:
             return self.take(self._number_from(first))

@@ -1,4 +1,4 @@
-"""The rows of the greylist's tables for an inventory."""
+"""Turns an inventory into rows of the greylist's tables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from raftcluster.mail.greylist.machine.rules import key_of, network_of, normal_r
 from raftcluster.mail.greylist.machine.settings import Settings
 
 _PARTS: Final = 16
-_CACHED: Final = 32_768  # networks, and recipients
+_CACHED: Final = 32_768
+"""The normal forms of this many networks, and of as many recipients, are cached."""
 
 
 class SpooledRows:
@@ -34,7 +35,7 @@ class SpooledRows:
         self._parts[key[0] * _PARTS // 256].append((key, row))
 
     def rows(self, order: Callable[[bytes], int] | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Each key once, with its row; within a part by `order(row)`."""
+        """Yield each key once, with its joined row. If `order` is given, the rows of each part are sorted by it."""
         for part in self._parts:
             joined: dict[bytes, bytes] = {}
             for key, row in part:
@@ -85,7 +86,7 @@ class InventoryRows:
         self.inherited = SpooledRows(_join_records)
 
     def _network(self, client: str) -> bytes:
-        """The client's network in the cluster; or its own, if that is wider."""
+        """Return the client's network in the cluster, or its own, if that is wider."""
         address, _, width = client.partition("/")
         widths = [self._settings.network4, self._settings.network6]
         is_six = ":" in address
@@ -120,7 +121,7 @@ class InventoryRows:
         self.clients.add(key, client.pack())
 
     def _time(self, seconds: float) -> int:
-        """Cluster time, between its beginning and now."""
+        """Convert a Unix time to milliseconds of cluster time. The result is never negative or in the future."""
         time = seconds * 1000
         return self._now if time > self._now else int(time) if time > 0 else 0
 

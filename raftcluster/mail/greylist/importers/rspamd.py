@@ -90,7 +90,7 @@ def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
 
 
 def _number(options: dict[str, str], name: str, default: int) -> int:
-    """A number, or a duration in seconds."""
+    """Return the value of an option that is a number or a duration. A duration is returned in seconds."""
     number = re.fullmatch(r"(\d{1,9}(?:\.\d+)?)([a-z]*)", options.get(name, str(default)).lower())
     if number is None or number[2] not in _UNITS:
         raise Rejected(

@@ -33,7 +33,8 @@ MOVE_IN_TOOL_SECONDS: Final = 300.0
 
 
 BLOCK_BYTES: Final = 64 * limits.KIB
-_DATABASES: Final = (b"REDIS", b"VALKEY", b"SQLite")  # the sources that have no lines
+_DATABASES: Final = (b"REDIS", b"VALKEY", b"SQLite")
+"""A source that begins with one of these is binary, so the limit on the length of a line does not apply."""
 _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
@@ -43,7 +44,7 @@ _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
 
 @contextmanager
 def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
-    """The content of a file or pipe, decompressed and seekable. Raises `OSError`, `Rejected`.
+    """Yield the content of a file or pipe, decompressed and seekable. Raises `OSError`, `Rejected`.
 
     It is measured first, so that too much is refused in seconds, and not after minutes of parsing.
     """
@@ -70,7 +71,7 @@ def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
 
 
 def head_of(file: IO[bytes]) -> bytes:
-    """The first bytes, by which formats are told apart. The file is at its beginning afterwards."""
+    """Return the first bytes of a file, which show its format. The file is at its beginning afterwards."""
     file.seek(0)
     head = file.read(256)
     file.seek(0)
@@ -78,15 +79,14 @@ def head_of(file: IO[bytes]) -> bytes:
 
 
 def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
-    """The text as `to_text` reads it, in blocks of whole lines. Raises `Rejected` for a line that is too long."""
+    """Yield the text as `to_text` reads it, in blocks of whole lines. Raises `Rejected` for a line that is too long."""
     blocks: Iterable[bytes] = iter(partial(file.read, BLOCK_BYTES), b"")
     if wide := wide_encoding(head_of(file)):
         blocks = (text.encode() for text in codecs.iterdecode(blocks, wide, "replace"))
     held = bytearray()
     for block in blocks:
-        end = (
-            max(block.rfind(b"\n"), block.rfind(b"\r", 0, -2)) + 1
-        )  # A CR at the end may have its LF in the next block.
+        # A CR at the end may have its LF in the next block.
+        end = max(block.rfind(b"\n"), block.rfind(b"\r", 0, -2)) + 1
         if end:
             yield to_text(bytes(held) + block[:end])
             held.clear()
@@ -96,7 +96,7 @@ def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
 
 
 def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
-    """The lines of `text_blocks`, each with its end if it has one."""
+    """Yield the lines of `text_blocks`, each with its end if it has one."""
     for block in text_blocks(file, path):
         *lines, rest = block.split("\n")
         yield from (line + "\n" for line in lines)
@@ -105,7 +105,7 @@ def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
 
 
 def read_options(path: Path) -> str:
-    """The whole text of a configuration. Raises `OSError`, `Rejected`."""
+    """Return the whole text of a configuration. Raises `OSError`, `Rejected`."""
     with opened(path, MOVE_IN_OPTIONS_BYTES) as file:
         return to_text(file.read())
 
@@ -140,7 +140,7 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
 
 
 def _measured(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
-    """The blocks of `file`. Raises `Rejected` beyond the limits."""
+    """Yield the blocks of `file`. Raises `Rejected` beyond the limits."""
     size = lines = unended = 0
     is_text = True
     while block := file.read(BLOCK_BYTES):

@@ -42,7 +42,7 @@ class Spool(Generic[Row]):
         yield from codec.unpack(rest, limit_bytes=len(rest))
 
     def append(self, row: Row) -> None:
-        """Raises `OSError` when the file cannot be written."""
+        """Add a row. Raises `OSError` if the file cannot be written."""
         packed = codec.pack(row)
         self._pending.append(packed)
         self._size += len(packed)

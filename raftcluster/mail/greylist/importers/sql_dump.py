@@ -19,11 +19,12 @@ _END: Final = re.compile(r"\s*+(?:;|ON )")
 _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a"}
 _LINE: Final = re.compile(r"(\\\.)|(.*)\n")
 _UP_TO_END: Final = re.compile(r"(?=([^;]*))")
-_AHEAD: Final = 65_536  # characters; a longer row or definition counts as malformed
+_AHEAD: Final = 65_536
+"""The reader looks at least this many characters ahead. A longer value or definition may count as malformed."""
 
 
 class _Place:
-    """A place in a text that comes in blocks of whole lines, of which only the next ones are kept."""
+    """Reads a text that arrives in blocks of whole lines, and keeps only the part that lies ahead."""
 
     def __init__(self, blocks: Iterable[str]) -> None:
         self._blocks = iter(blocks)
@@ -44,7 +45,7 @@ class _Place:
         return found
 
     def expect(self, pattern: re.Pattern[str]) -> re.Match[str]:
-        """`take`, or raise `ValueError`."""
+        """Pass over the pattern, and raise `ValueError` if it is not next."""
         if (found := self.take(pattern)) is None:
             raise ValueError(self.offset)
         return found
@@ -69,7 +70,7 @@ class _Place:
 
 
 def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[str, dict[str, str]]]:
-    """Each row with the name of its table. Where the dump names no columns, they are called "0", "1" and so on."""
+    """Yield each row with the name of its table. Columns that the dump does not name are called "0", "1" and so on."""
     defined: dict[str, list[str]] = {}
     place = _Place(blocks)
     while statement := place.find(_STATEMENT):
@@ -94,7 +95,7 @@ def _copied(place: _Place) -> Iterator[list[str]]:
 
 
 def _inserted(place: _Place, is_mysql: bool) -> Iterator[list[str]]:
-    """The rows after VALUES. Only in MySQL does a backslash escape."""
+    """Yield the rows after VALUES. Only in MySQL does a backslash escape."""
     pattern = _MYSQL_VALUE if is_mysql else _STANDARD_VALUE
     while place.take(_ROW):
         values = []

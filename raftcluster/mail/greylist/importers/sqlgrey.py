@@ -155,7 +155,10 @@ def _take_choice(table: str, row: dict[str, str], method: str, found: Inventory)
 
 
 def _raw(text: str) -> bytes:
-    """The bytes of an address. sqlgrey's database drivers take UTF-8 for Latin-1, and encode it a second time."""
+    """Return the bytes of an address.
+
+    sqlgrey's database drivers take UTF-8 for Latin-1, and encode it a second time.
+    """
     with suppress(UnicodeError):
         text = text.encode("latin-1").decode()
     return text.encode("utf-8", "surrogateescape")

@@ -34,7 +34,7 @@ _TITLES: Final = {
     "last": "last lastseen lastms updated",
     "passed": "passed status state",
 }
-"""Column -> its titles. Of several in one header the earliest here counts."""
+"""The titles that each column may have in a header. If a header has several, the first in this list counts."""
 _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
@@ -56,7 +56,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
 
 
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
-    """The header or the first triplet settles the delimiter and the columns."""
+    """Add the triplets of one file. Its header or its first triplet determines the delimiter and the columns."""
     columns: list[str] = []
     delimiter = ""
     skipped = len(found.skipped)
@@ -92,13 +92,14 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
 
 
 def _header(cells: list[str], delimiter: str) -> list[str]:
-    """The column of each cell, empty for an unknown one; no cells if the line is no header."""
+    """Return each cell's column, with an empty name for an unknown one. If the line is no header, return []."""
     titles = [re.sub("[ _-]", "", cell.lower()) for cell in cells]
     columns = [""] * len(cells)
     for column, known in _TITLES.items():
         if title := next((each for each in known.split() if each in titles), None):
             columns[titles.index(title)] = column
-    least = 3 if delimiter == " " else 2  # A title is words, of which two may be `from` and `host`.
+    # A title above the table may contain two such words by chance, such as `from` and `host`.
+    least = 3 if delimiter == " " else 2
     return columns if sum(map(bool, columns)) >= least else []
 
 

@@ -1,4 +1,4 @@
-"""The reason why each entry matches a mail or does not. Does not use the index, so that tests can compare both."""
+"""Explains why each entry does or does not match a mail. It avoids the index, so that tests can compare the two."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int, de
 
 
 def _precedence(entry: ListEntry, ruling: Ruling) -> str:
-    """The reason why a matching entry does not decide."""
+    """Return the reason why a matching entry does not decide."""
     first = ruling.entry
     if ruling.rule == NOT_OPTED_IN:
         return "the recipient has not opted in, which goes first"
@@ -60,12 +60,12 @@ def _precedence(entry: ListEntry, ruling: Ruling) -> str:
 
 
 def _part(entry: ListEntry) -> str:
-    """The part of a mail that an entry is about: client, client-name, sender or recipient."""
+    """Return the part of a mail that an entry is about: client, client-name, sender or recipient."""
     return _PARTS.get(entry.kind, rules.RECIPIENT)
 
 
 def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
-    """The reason why an entry does not match, or empty; ignores whether it has expired."""
+    """Return why an entry does not match, or an empty text if it does. Its expiry is ignored."""
     if entry.kind == rules.CLIENT:
         return _client_mismatch(entry.pattern, query.client)
     part = _part(entry)

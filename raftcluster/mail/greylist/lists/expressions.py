@@ -23,7 +23,7 @@ _SET_EXPRESSIONS: Final = 50  # This many of the largest fit RE2's budget of 8 M
 
 @lru_cache(maxsize=limits.LIST_EXPRESSIONS)
 def find_problem(pattern: str) -> str:
-    """The reason why an expression cannot be used, or empty."""
+    """Return the reason why an expression cannot be used, or an empty text."""
     import re2
 
     try:
@@ -72,7 +72,7 @@ class ExpressionSet:
             self._automata.append((automaton, own))
 
     def first(self, text: str) -> str | None:
-        """The first expression that matches."""
+        """Return the first expression that matches."""
         for automaton, patterns in self._automata:
             numbers: list[int] | None = automaton.Match(text.encode())
             if numbers:

@@ -130,7 +130,7 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
 
 
 def download(lists: Lists, name: str) -> tuple[str, Entries]:
-    """The version and the entries of an imported file; both empty if there is none."""
+    """Return the version and the entries of an imported file. Both are empty if there is no such file."""
     version = next((each["version"] for each in lists.files(consistency="linearizable") if each["name"] == name), "")
     entries: Entries = {}
     for number in count() if version else ():
@@ -155,7 +155,7 @@ def _put(lists: Lists, name: str, previous: str, after: Entries, changes: Value,
 
 
 def _difference(before: Entries, after: Entries) -> tuple[Entries, Entries]:
-    """The entries that are removed, and those that are added or changed."""
+    """Return the entries that are removed, and those that are added or changed."""
     if not before:
         return {}, after
     removed = before.copy()

@@ -29,7 +29,7 @@ from raftcluster.mail.greylist.lists.pitfalls import list_warning
 ABOUT: Final = (rules.CLIENT, rules.SENDER, rules.RECIPIENT)
 
 Entries = dict[tuple[str, str, str], tuple[str, str]]
-"""(list, kind, pattern) -> (effect, comment)."""
+"""Maps the (list, kind, pattern) of each entry to its (effect, comment)."""
 
 _LINE: Final = re.compile(
     r"""(?P<pattern> /\S+/[a-zA-Z]*(?=[\s#;]|$) | [0-9a-fA-F.:]++ [ \t]*+ - [ \t]++ [^\s#;]+ | [^\s#;]+ )
@@ -46,9 +46,11 @@ _CONTINUATION: Final = re.compile(
 
 Other programs ignore indentation, so it counts only before an action.
 """
-_CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES  # hold the pattern and the action's beginning
+_CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
+"""This much of a continued line is kept, which is enough for its pattern and the beginning of its action."""
 _GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|check_policy_service\s.*")
-_INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")  # They come with text from web pages.
+_INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")
+"""These invisible characters come with text that was copied from web pages."""
 _NUMERIC: Final = re.compile(r"\[?[0-9][0-9.*/\]-]*|.*:.*")
 _OCTET: Final = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
@@ -62,7 +64,7 @@ _HINTS: Final = {
 
 
 class SkippedLine(NamedTuple):
-    """A line that is not taken, or has a warning."""
+    """A line of a file that was skipped or has caused a warning, with the reason."""
 
     line: int
     text: str
@@ -131,13 +133,13 @@ def parse(
 
 
 def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
-    """Kind and normal form of a pattern, or of each network of a range. Raises `Rejected`."""
+    """Return the kind and the normal form of a pattern, or of each network in a range. Raises `Rejected`."""
     networks = to_networks(written) if about == rules.CLIENT and "-" in written else []
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
-    """Number and text of each line that is neither empty nor a comment, with its continuations."""
+    """Yield the number and the text of each line, joined with its continuations. Skip comments and empty lines."""
     begun = 0
     pending = ""
     for number, line in enumerate((text if text.isascii() else _INVISIBLE.sub("", text)).split("\n"), 1):
@@ -156,7 +158,7 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _effect(action: str, default: str) -> str:
-    """The effect of an action in Postfix's tables."""
+    """Return the effect of an action in Postfix's tables."""
     if not action:
         return default
     if action.split()[0] == "ok" or action == "permit":
@@ -172,7 +174,7 @@ def _effect(action: str, default: str) -> str:
 
 
 def _plain_kind(text: str, about: str) -> str | None:
-    """The kind of a domain or a network that is in normal form, as most lines of a long list are."""
+    """Return the kind of a domain or a network that is in normal form, as most lines of a long list are."""
     if about != rules.CLIENT:
         return f"{about}-domain" if _DOMAIN.fullmatch(text) else None
     if "/" in text:
@@ -181,7 +183,7 @@ def _plain_kind(text: str, about: str) -> str | None:
 
 
 def _pattern(written: str, about: str) -> tuple[str, str]:
-    """Kind and normal form."""
+    """Return the kind and the normal form of a single pattern. Raises `Rejected` if it is invalid."""
     is_client = about == rules.CLIENT
     domain_kind = rules.CLIENT_NAME if is_client else f"{about}-domain"
     if kind := _plain_kind(written, about):
@@ -211,14 +213,14 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
 
 
 def _bare(written: str) -> str:
-    """Without quotes, angle brackets and a comma."""
+    """Remove a trailing comma, and the quotes or angle brackets around a pattern."""
     written = written.removesuffix(",")
     ends = written[:1] + written[-1:]
     return written[1:-1] if ends in ('""', "''") or (ends == "<>" and "@" in written) else written
 
 
 def _network(written: str) -> str:
-    """The normal form of an address, its beginning (`192.0.2`, `2001:db8`), or a network with a length or a mask."""
+    """Return the normal form of an address, of its beginning such as `192.0.2`, or of a network."""
     if found := _OCTETS.fullmatch(written):
         octets = found[1].count(".") + 1
         return f"{found[1]}{'.0' * (4 - octets)}/{8 * octets}"

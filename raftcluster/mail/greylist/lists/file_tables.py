@@ -1,4 +1,4 @@
-"""Imported files in the tables of the lists. Pure.
+"""Stores imported files in the replicated tables of the lists.
 
 A file may be larger than a log entry, and must take effect at one moment. So each *version* of it is uploaded in parts,
 and one small command then puts it in the place of the previous version. A part is one row, so that 100,000 entries are
@@ -45,13 +45,13 @@ class ListFile(NamedTuple):
 
     name: str
     version: str
-    """32 random hexadecimal digits."""
+    """The name of this upload of the file, which consists of 32 random hexadecimal digits."""
     entries: int
     size: int
     author: str
     node: str
     time: int
-    """Milliseconds of cluster time."""
+    """The time of the file's last change, in milliseconds of cluster time."""
 
 
 class FilePart(NamedTuple):
@@ -60,7 +60,7 @@ class FilePart(NamedTuple):
     effect: str
     kind: str
     patterns: list[str]
-    """In normal form, with domains in ASCII."""
+    """The patterns in normal form, with their domains in ASCII."""
     comments: list[str]
 
 
@@ -72,7 +72,7 @@ class _Upload(NamedTuple):
 
 
 def read_files(tables: ReadTables) -> list[ListFile]:
-    """In order of their names."""
+    """Return the imported files in the order of their names."""
     return [ListFile(key.decode(), *codec.unpack(row)) for key, row in tables.scan(FILES, limit=LIST_FILES)]
 
 
@@ -86,7 +86,7 @@ def read_part(tables: ReadTables, version: str, number: int) -> bytes | None:
 
 
 def read_parts(tables: ReadTables, version: str) -> list[bytes]:
-    """Packed, so that the tick thread only copies them."""
+    """Return all parts of a version. They stay packed, so that the tick thread only has to copy them."""
     rows: list[bytes] = []
     while (row := read_part(tables, version, len(rows))) is not None:
         rows.append(row)
@@ -167,7 +167,7 @@ def to_part(value: Value) -> FilePart:
 
 
 def inspect(table: str, key: bytes, value: bytes) -> None:
-    """See `Inspectable`."""
+    """Raise an exception if a row of one of these tables is damaged."""
     row = codec.unpack(value)
     if table == FILES:
         check_name(key.decode())

@@ -1,4 +1,4 @@
-"""The entries in force at one moment, indexed for checks. Thread: any."""
+"""Indexes the entries that are in force at one moment, for checks. Any thread may use an index."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OPTED_OUT: Final = "opted-out"
 NOT_OPTED_IN: Final = "not-opted-in"
 ALLOWED: Final = "allowed"
 LISTED: Final = "listed"
-"""Greylisted, whatever else would exempt the mail."""
+"""The mail is greylisted, even if SPF or a built-in exemption would let it pass."""
 SILENT: Final = ""
 """No entry applies."""
 
@@ -60,10 +60,10 @@ class KeyedEntries:
     def __init__(self, rows: Iterable[Row]) -> None:
         self.rows = tuple(rows)
         self.literals: dict[tuple[str, str], dict[str, Row]] = {}
-        """(list, kind) -> pattern with its domain in ASCII -> entry."""
+        """For each (list, kind), the entries by their patterns, with domains in ASCII."""
         self.expressions: dict[tuple[str, str], dict[str, Row]] = {}
         self.networks: dict[tuple[int, int], dict[int, Row]] = {}
-        """(IP version, bits behind the prefix) -> prefix -> entry."""
+        """For each (IP version, number of bits behind the prefix), the entries by their prefixes."""
         for (effect, kind), group in groupby(self.rows, itemgetter(0, 1)):
             key = rules.list_of(effect), kind
             literals = self.literals.setdefault(key, {})
@@ -75,7 +75,7 @@ class KeyedEntries:
                     literals[pattern if pattern.isascii() else to_ascii(pattern)] = row
 
     def _add_networks(self, rows: Iterable[Row]) -> list[Row]:
-        """Key the entries about networks. Returns those about everybody."""
+        """Index the entries about networks, and return those that match every client."""
         four: defaultdict[str, dict[str, Row]] = defaultdict(dict)
         six: defaultdict[str, dict[str, Row]] = defaultdict(dict)
         for row in rows:
@@ -125,7 +125,7 @@ class ListIndex:
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         networks = _Networks(keyed)
         self.blocks = networks.blocks
-        """By `address >> BLOCK_SHIFT`: 0, or missing, if no entry is about any of these IPv4 clients."""
+        """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
         self._client = networks.find
         names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = names.find_name
@@ -135,7 +135,7 @@ class ListIndex:
         self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._plain_clients: dict[str, str | None] = {}
-        """Address -> name of recent clients that no entry is about. Clients return, and most are on no list."""
+        """The names of recent clients that match no entry, by address. Clients return, and most are on no list."""
         self._plain_recipients: set[bytes] = set()
 
     def rule(self, query: tuple[str, str | None, bytes, bytes], opted_in_only: bool) -> Ruling:
@@ -173,24 +173,24 @@ class ListIndex:
         return Ruling(ALLOWED, ListEntry(*first))
 
     def has_client(self, client: str) -> bool:
-        """True if an entry is about a client. Raises `Rejected`."""
+        """Return True if an entry is about a client. Raises `Rejected`."""
         return self._client(client) is not None
 
     def has_name(self, name: str | None) -> bool:
-        """True if an entry is about a client's name."""
+        """Return True if an entry is about a client's name."""
         return self._name(name) is not None
 
     def has_sender(self, sender: bytes) -> bool:
-        """True if an entry is about a sender in normal form."""
+        """Return True if an entry is about a sender in normal form."""
         return self._senders.find_address(sender) is not None
 
     def has_recipient(self, recipient: bytes) -> bool:
-        """True if an entry is about a recipient in normal form, unless it only opts in."""
+        """Return True if an entry is about a recipient in normal form, unless it only opts in."""
         opted = self._opts.find_address(recipient)
         return bool((opted and opted[0] == rules.OPT_OUT) or self._recipients.find_address(recipient))
 
     def most_specific(self, query: ListQuery) -> list[ListEntry]:
-        """The entry that counts for each part of a mail."""
+        """Return the entry that counts for each part of a mail."""
         rows = (
             self._opts.find_address(query.recipient),
             self._client(query.client),
@@ -202,12 +202,12 @@ class ListIndex:
 
 
 class _Networks:
-    """Look-up of the narrowest network around a client."""
+    """Finds the entry with the narrowest network around a client."""
 
     def __init__(self, keyed: KeyedEntries) -> None:
         self._everybody = keyed.literals.get(("rule", rules.CLIENT), {}).get(rules.EVERYBODY)
         self._tables: dict[int, list[tuple[int, dict[int, Row]]]] = {}
-        """IP version -> bits behind the prefix, fewest first, and the entries by prefix."""
+        """For each IP version, the pairs (bits behind the prefix, entries by prefix), narrowest networks first."""
         for (version, shift), table in sorted(keyed.networks.items()):
             self._tables.setdefault(version, []).append((shift, table))
         blocks = bytearray(1 << 32 - BLOCK_SHIFT if 4 in self._tables or self._everybody else 0)
@@ -217,7 +217,7 @@ class _Networks:
                 block = prefix << shift >> BLOCK_SHIFT
                 blocks[block : block + len(ones)] = ones
         self.blocks = bytes(blocks)
-        """1 for each IPv4 /20 that an entry touches. It spares most clients a look-up for each prefix length."""
+        """This has a 1 for each IPv4 /20 that an entry touches, so that other clients need no further look-up."""
 
     def find(self, client: str) -> Row | None:
         if self._tables:
@@ -231,7 +231,7 @@ class _Networks:
 
 
 class _Texts:
-    """Look-up of the most specific entry about a name or an address."""
+    """Finds the most specific entry about a name or an address."""
 
     def __init__(self, keyed: KeyedEntries, which: str, kind: str, domain_kind: str, delimiters: str = "") -> None:
         self._delimiters = delimiters

@@ -43,12 +43,16 @@ NAME: Final = "lists"
 ENTRIES: Final = "entries"
 CHANGES: Final = "changes"
 FEATURE: Final = "raftcluster.greylist-list-files"
-"""Files and wide patterns."""
+"""Imported files and wide patterns need this feature."""
 
-ENTRIES_MAX: Final = 10_000  # beside those of files; every node reads them again after a change
-CHANGE_ENTRIES: Final = 20  # entries that a `ListChange` names
-COMMAND_ENTRIES: Final = 500  # per command, so that it fits one operation and `apply` is bounded
-LIFETIME_MAX: Final = 10 * 365 * 86_400_000  # ten years
+ENTRIES_MAX: Final = 10_000
+"""The lists take this many entries besides those of files. Every node reads them all again after a change."""
+CHANGE_ENTRIES: Final = 20
+"""A `ListChange` names at most this many of its entries."""
+COMMAND_ENTRIES: Final = 500
+"""One command has at most this many entries, which bounds its size and the work of `apply`."""
+LIFETIME_MAX: Final = 10 * 365 * 86_400_000
+"""The longest lifetime of an entry is ten years, here in milliseconds."""
 
 _REVISION: Final = b"revision"
 _HELD: Final = b"entries"
@@ -59,20 +63,20 @@ class ListChange(NamedTuple):
 
     revision: int
     what: str
-    """`added` or `removed`."""
+    """What was done to the entries, which is `added` or `removed`."""
     entries: list[list[str]]
-    """[effect, kind, pattern, comment] of the first `CHANGE_ENTRIES`."""
+    """The first `CHANGE_ENTRIES` entries of the change, each as [effect, kind, pattern, comment]."""
     number: int
     """The number of all entries in the change."""
     author: str
     node: str
     reason: str
     time: int
-    """Milliseconds of cluster time."""
+    """The time of the change, in milliseconds of cluster time."""
 
 
 class ListsMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """The state machine that keeps the entries of the lists, and the history of their changes."""
 
     name = NAME
     schema = 2
@@ -109,7 +113,7 @@ class ListsMachine(GatedMachine):
         return revision
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Does nothing."""
+        """Do nothing, because expired entries are deleted only when room is needed."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
         if table == STATE:
@@ -139,19 +143,19 @@ def read_revision(tables: ReadTables) -> int:
 
 
 def read_changes(tables: ReadTables, after: int, limit: int) -> list[ListChange]:
-    """Up to `limit` changes after the revision `after`, in order."""
+    """Return up to `limit` changes after the revision `after`, in order."""
     rows = tables.scan(CHANGES, NUMBER.pack(after + 1), limit=limit)
     return [ListChange(NUMBER.unpack(key)[0], *codec.unpack(row)) for key, row in rows]
 
 
 def read_entries(tables: ReadTables, after: bytes, limit: int) -> tuple[list[ListEntry], bytes]:
-    """Up to `limit` entries after the key `after`, in order of list, kind and pattern; and the last key."""
+    """Return up to `limit` entries after the key `after`, in order of list, kind and pattern, and the last key."""
     rows = tables.scan(ENTRIES, after + b"\0" if after else b"", limit=limit)
     return [_entry(key, row) for key, row in rows], rows[-1][0] if rows else after
 
 
 def has_entry(tables: ReadTables, which: str, kind: str, pattern: str) -> bool:
-    """True if there is an entry with exactly this pattern, expired or not."""
+    """Return True if there is an entry with exactly this pattern, expired or not."""
     key = _key(which, kind, pattern)
     return len(key) <= limits.KEY_BYTES and tables.get(ENTRIES, key) is not None
 
@@ -192,7 +196,7 @@ def _add(
 
 
 def _remove(tables: Tables, time: int, items: list[Value]) -> tuple[int, list[list[str]]]:
-    """Returns the new revision, and the removed entries as in `ListChange`."""
+    """Remove entries. Return the new revision, and the removed entries in the form of `ListChange.entries`."""
     held = read_number(tables, _HELD)
     removed = []
     for item in items:

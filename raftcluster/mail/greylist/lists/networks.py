@@ -14,11 +14,11 @@ from raftcluster.mail.greylist.lists.patterns import NUMBERS
 T = TypeVar("T")
 
 BITS: Final = {4: 32, 6: 128}
-"""IP version -> length of an address."""
+"""The number of bits in an address of each IP version."""
 
 
 def is_plain_network(text: str) -> bool:
-    """True only for a network in normal form."""
+    """Return True only for a network in normal form."""
     address, _, length = text.partition("/")
     family, bits = (AF_INET, 32) if "." in address else (AF_INET6, 128)
     try:
@@ -32,7 +32,10 @@ def is_plain_network(text: str) -> bool:
 
 
 def by_prefix(by_address: Mapping[str, T], version: int, shift: int) -> dict[int, T]:
-    """The values by their address as a number, without its last `shift` bits. Malformed addresses are left out."""
+    """Return the values by their address as a number, without its last `shift` bits.
+
+    Malformed addresses are left out.
+    """
     family = AF_INET if version == 4 else AF_INET6
     from_bytes = int.from_bytes
     table = {}

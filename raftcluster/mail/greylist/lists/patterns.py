@@ -13,11 +13,11 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet, find_problem
 
 NUMBERS: Final = {str(number): number for number in range(256)}
-"""Octets and prefix lengths; stricter and faster than `int`."""
+"""Looking up an octet or a prefix length here is stricter and faster than calling `int`."""
 
 
 def to_pattern(kind: str, written: object) -> str:
-    """The normal form of any pattern. Raises `Rejected`."""
+    """Return the normal form of any pattern. Raises `Rejected`."""
     pattern = rules.wide_pattern(kind, written)
     if pattern is None:
         if isinstance(written, str) and rules.is_expression(written) and kind not in rules.EXPRESSION_KINDS:
@@ -34,14 +34,14 @@ def to_pattern(kind: str, written: object) -> str:
 
 
 def to_ascii(text: str) -> str:
-    """A pattern, name or address in normal form with its domain in ASCII: the form in which they are compared."""
+    """Convert the domain of a pattern, name or address to ASCII, which is the form in which they are compared."""
     if text.isascii() or rules.is_expression(text):
         return text
     return to_ascii_address(text.encode()).decode() if "@" in text else to_ascii_domain(text)
 
 
 def to_number(address: str) -> tuple[int, int]:
-    """`rules.client_bits`, faster for IPv4."""
+    """Return the IP version and the address as a number, like `rules.client_bits` but faster for IPv4."""
     try:
         a, b, c, d = address.split(".")
         return 4, NUMBERS[a] << 24 | NUMBERS[b] << 16 | NUMBERS[c] << 8 | NUMBERS[d]
@@ -50,12 +50,12 @@ def to_number(address: str) -> tuple[int, int]:
 
 
 def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:
-    """The patterns without wildcard that match an address, the most specific first: `u+x@d`, `u@d`, `u+x@`, `u@`.
+    """Return the literal patterns that match an address, the most specific first.
 
-    Each of `delimiters` begins an extension, as `+` does.
+    For `u+x@d` these are `u+x@d`, `u@d`, `u+x@` and `u@`. Each of `delimiters` begins an extension, as `+` does.
     """
     local, at, domain = address.rpartition("@")
-    if not at:  # the null sender, or `postmaster`, which needs no domain
+    if not at:  # This is the null sender, or an address such as `postmaster` that needs no domain.
         return (f"{address}@",) if address else ("<>",)
     if delimiters and (ends := [place for sign in f"+{delimiters}" if (place := local.find(sign)) > 0]):
         users = [local, *(local[:end] for end in sorted(ends, reverse=True))]
@@ -66,5 +66,5 @@ def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:
 
 
 def is_match(expression: str, text: str) -> bool:
-    """True if this one regular expression matches; slow."""
+    """Return True if one regular expression matches. This is slow, because each call compiles it."""
     return ExpressionSet([expression]).first(text) is not None

@@ -17,7 +17,7 @@ from raftcluster.mail.greylist.machine.rules import normal_sender
 _ATOM: Final = re.compile(
     r"(\(\?[a-zA-Z]*:|\[\^?\]?(?:\[:\w+:\]|\\.|[^]\\])*\]|\\.|.)(?:([?*])|\+|\{([0-9]{1,3})[,0-9]*\})?\??"
 )
-"""A character, a class or a parenthesis, and its repetition."""
+"""This matches one character, class or parenthesis of a regular expression, with its repetition."""
 _OTHER_SYNTAX: Final = {
     r"(?<!\\)\{,[0-9]+\}": "{,N} is no repetition here: write {0,N}",
     r"\\<[\w(\[](?!.*\\>\$)|(?<=[\w)\]])\\>(?!\$)": r"\< and \> are no word boundaries here: write \b",
@@ -59,7 +59,7 @@ def list_warning(kind: str, pattern: str) -> str:
 
 
 def _example(expression: str) -> str:
-    """A short text that most expressions match: first alternatives, fewest repetitions."""
+    """Make up a short text that the expression probably matches, from its first alternatives and fewest repetitions."""
     groups = [[""]]
     for atom, optional, least in _ATOM.findall(expression[1:-1].replace("(?i)", "")):
         if atom.startswith("("):

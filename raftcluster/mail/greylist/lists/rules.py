@@ -55,10 +55,13 @@ EXPRESSION_KINDS: Final = (CLIENT_NAME, SENDER, RECIPIENT)
 EVERYBODY: Final = "*"
 NO_NAME: Final = "unknown"
 
-PATTERN_BYTES: Final = 320  # a local part of 64, an @, a domain of 255 (RFC 5321, 4.5.3.1)
-LABEL_BYTES: Final = 63  # RFC 1035, 2.3.4
+PATTERN_BYTES: Final = 320
+"""A pattern has room for a local part of 64 bytes, an @, and a domain of 255 bytes (RFC 5321, 4.5.3.1)."""
+LABEL_BYTES: Final = 63
+"""A label of a domain is at most this long (RFC 1035, 2.3.4)."""
 COMMENT_CHARACTERS: Final = 500
-_MAPPED_BITS: Final = 96  # ::ffff:0:0/96
+_MAPPED_BITS: Final = 96
+"""IPv4 addresses are mapped into the IPv6 network ::ffff:0:0/96."""
 _MAPPED: Final = 0xFFFF << 32
 _LOCAL_PART: Final = re.compile(r"([^ @*<>]+)@\*?")
 _HIDDEN: Final = re.compile(
@@ -77,20 +80,20 @@ class ListEntry(NamedTuple):
     effect: str
     kind: str
     pattern: str
-    """In normal form."""
+    """The pattern in its normal form."""
     comment: str
     author: str
     node: str
     """The name of the node on which it was added."""
     added: int
     expires: int | None
-    """None: never."""
+    """The time at which the entry expires, or None if it never does."""
     file: str = ""
     """The name of the file that it was imported with, if any."""
 
     @property
     def list(self) -> str:
-        """`opt` or `rule`: each has at most one entry for a kind and pattern."""
+        """The entry's list, `opt` or `rule`. Each list has at most one entry for a kind and pattern."""
         return list_of(self.effect)
 
     def alive(self, now: int) -> bool:
@@ -109,7 +112,7 @@ class ListQuery(NamedTuple):
 
 
 def list_of(effect: str) -> str:
-    """The list that has entries with this effect."""
+    """Return the list that has entries with this effect."""
     return "opt" if effect in OPTS else "rule"
 
 
@@ -128,7 +131,7 @@ def check_effect(effect: object, kind: object, gate: FeatureGate = OPEN) -> None
 
 
 def normal_pattern(kind: str, pattern: object) -> str:
-    """The normal form of a pattern, which is its own normal form. Raises `Rejected`."""
+    """Return the normal form of a pattern, or raise `Rejected`. Normalising twice changes nothing."""
     if type(pattern) is not str:
         raise _wrong(kind, pattern, "is no text", "write it as text")
     try:
@@ -147,7 +150,7 @@ def normal_pattern(kind: str, pattern: object) -> str:
 
 
 def wide_pattern(kind: str, pattern: object) -> str | None:
-    """The normal form of a wide pattern; None for anything else."""
+    """Return the normal form of a wide pattern, or None for anything else."""
     if type(pattern) is not str or not is_printable(pattern) or len(pattern.encode()) > PATTERN_BYTES:
         return None
     pattern = pattern.strip()
@@ -166,7 +169,7 @@ def is_expression(pattern: str) -> bool:
 
 
 def network_bits(pattern: str) -> tuple[int, int, int]:
-    """(version, network as a number, prefix length) of a client pattern in normal form."""
+    """Return the IP version, the network as a number, and the prefix length of a client pattern in normal form."""
     address, _, prefix = pattern.partition("/")
     if ":" in address:
         return 6, int(IPv6Address(address)), int(prefix)
@@ -174,7 +177,7 @@ def network_bits(pattern: str) -> tuple[int, int, int]:
 
 
 def client_bits(client: str) -> tuple[int, int]:
-    """(version, address as a number) of a client. Raises `Rejected` for an invalid address."""
+    """Return a client's IP version and its address as a number. Raises `Rejected` for an invalid address."""
     try:
         if ":" not in client:
             return 4, int(IPv4Address(client))
@@ -185,22 +188,22 @@ def client_bits(client: str) -> tuple[int, int]:
 
 
 def is_printable(text: str) -> bool:
-    """True if the text is one line without hidden characters; the same with every Python version."""
+    """Return True if the text is one line without hidden characters. All Python versions give the same result."""
     return _HIDDEN.search(text) is None
 
 
 def normal_name(name: str | None) -> str:
-    """The normal form of a client's host name; empty for none, and for Postfix's `unknown`."""
+    """Return the normal form of a client's host name. The result is empty for none, and for Postfix's `unknown`."""
     return "" if not name or name == NO_NAME else _fold(name.rstrip("."))
 
 
 def domain_of(address: bytes) -> str:
-    """The domain of an address in normal form, or empty. Invalid UTF-8 matches no pattern."""
+    """Return the domain of an address in normal form, or an empty text. Invalid UTF-8 matches no pattern."""
     return address.rpartition(b"@")[2].decode("utf-8", "replace") if b"@" in address else ""
 
 
 def without_extension(recipient: bytes) -> bytes:
-    """`user@d` for `user+ext@d`; any other address unchanged."""
+    """Turn `user+ext@d` into `user@d`, and return any other address unchanged."""
     local, at, domain = recipient.rpartition(b"@")
     return (local.partition(b"+")[0] or local) + at + domain
 
@@ -214,7 +217,7 @@ def _network(pattern: str) -> str:
             made: IPv4Network | IPv6Network = IPv4Network((address, int(prefix or 32)), strict=False)
             exact = int(IPv4Address(address))
         else:
-            address = address.partition("%")[0]  # as for clients
+            address = address.partition("%")[0]  # The zone is dropped, as it is from a client's address.
             six = IPv6Network((address, int(prefix or 128)), strict=False)
             exact = int(IPv6Address(address))
             made = six

@@ -30,7 +30,7 @@ class DirectTables(Protocol):
     """The tables that the applier passes to a machine."""
 
     def direct(self, table: str) -> DirectTable:
-        """A table for the rest of the log entry. Writes to it are neither validated nor undone."""
+        """Return a table for the rest of the log entry. Writes to it are neither validated nor undone."""
 
 
 @kernel
@@ -51,7 +51,7 @@ class CheckBatch:
         due: expiry.Due,
         counts: dict[bytes, list[int]],
     ) -> None:
-        """Checks add to `due` and `counts`, which the machine writes in its `tick`."""
+        """Prepare a batch. Its checks add to `due` and `counts`, which the state machine writes in its `tick`."""
 
     def apply(self, commands: list[Value], start: int) -> tuple[list[bytes], int]:
         """Apply the usual checks from `start` on. Return their results, and the number of new aliases."""
@@ -74,7 +74,7 @@ def open_batch(
 
 @lru_cache(maxsize=2)
 def terms_of(current: SettingsRevision, flags: int) -> dict[str, int]:
-    """The settings and constants that checks depend on."""
+    """Return the settings and constants that checks depend on."""
     return {
         "revision": current.revision,
         "auto_allow": current.auto_allow,

@@ -102,11 +102,11 @@ class CheckOutcome(NamedTuple):
     """The result of a check. Times are in milliseconds."""
 
     passes: int
-    """DEFERRED, or one of the ways to pass."""
+    """The decision, which is `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`."""
     before: bool
     """The triplet had passed before."""
     first: int
-    """The cluster time of the first attempt; 0 with SERVED and ANSWER."""
+    """The cluster time of the first attempt. It is 0 with `SERVED` and `ANSWER`."""
     left: int
     """The rest of the wait."""
     delayed: int
@@ -114,5 +114,5 @@ class CheckOutcome(NamedTuple):
 
     @classmethod
     def unpack(cls, result: bytes) -> CheckOutcome:
-        """The outcome in the bytes that `apply` returns."""
+        """Return the outcome in the bytes that `apply` returns."""
         return cls._make(RESULT.unpack(result))

@@ -70,12 +70,12 @@ class ClientRecord(NamedTuple):
         return 0 < needed <= self.passes and self.sequence > 0 and time < self.expires
 
     def count_served(self, time: int, life: int) -> ClientRecord:
-        """The record after a mail that passed because the client is allowed."""
+        """Return the record after a mail that passed because the client is allowed."""
         return self._replace(last=time, expires=max(self.expires, time + life), served=self.served + 1)
 
 
 def count_pass(old: ClientRecord | None, network: bytes, time: int, life: int) -> ClientRecord | None:
-    """The record after the first pass of a triplet; None when this pass does not count."""
+    """Return the record after the first pass of a triplet, or None when this pass does not count."""
     if old is None or time >= old.expires:
         return ClientRecord(time, time + life, time, 0, 1, 0, network)
     if time - old.counted < HOUR_MS:
@@ -159,19 +159,19 @@ def remove_client(tables: Tables, key: bytes, row: bytes) -> None:
 
 
 def read_client(tables: ReadTables, network: bytes) -> ClientRecord | None:
-    """The record of a client network, expired or not."""
+    """Return the record of a client network, expired or not."""
     row = tables.get(CLIENTS, client_key(network))
     return None if row is None else ClientRecord.unpack(row)
 
 
 def read_allowed(tables: ReadTables, after: int, limit: int) -> tuple[list[bytes], int]:
-    """Return the keys of up to `limit` clients that were allowed after the number `after`, and the last one's number."""
+    """Return up to `limit` keys from `allowed` after the number `after`, and the number of the last one."""
     rows = tables.scan(ALLOWED, NUMBER.pack(after + 1), limit=limit)
     return [key for _, key in rows], NUMBER.unpack(rows[-1][0])[0] if rows else after
 
 
 def read_client_counts(tables: ReadTables) -> tuple[int, int]:
-    """The numbers of clients and of allowed clients, including expired ones that are not deleted yet."""
+    """Return the numbers of clients and of allowed clients, including expired ones that are not deleted yet."""
     _, held, allowed = _counts(tables)
     return held, allowed
 
@@ -185,7 +185,7 @@ def inspect_client(key: bytes, value: bytes) -> None:
 
 
 def decode_client(key: bytes, row: bytes) -> ClientRecord:
-    """The record in a row. Raises `ValueError` or `struct.error` when that is damaged."""
+    """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
     inspect_client(key, row)
     return ClientRecord.unpack(row)
 
@@ -221,6 +221,6 @@ def _withdraw(tables: Tables, client: ClientRecord) -> ClientRecord:
 
 
 def _counts(tables: ReadTables) -> tuple[int, int, int]:
-    """The last sequence in `allowed`, the number of clients, and of allowed ones."""
+    """Return the last sequence in `allowed`, the number of clients, and of allowed ones."""
     row = tables.get(STATE, COUNTS)
     return (0, 0, 0) if row is None else _COUNTS.unpack(row)

@@ -95,18 +95,18 @@ def write_due(tables: Tables, due: Due, taken: int) -> None:
 
 
 def is_used(tables: ReadTables) -> bool:
-    """True if there ever was a record."""
+    """Return True if there ever was a record."""
     return tables.get(STATE, _SEQUENCE) is not None
 
 
 def read_indexed(tables: ReadTables) -> int:
-    """The number of keys in the index, which is that of all records, clients and aliases."""
+    """Return the number of keys in the index, which is that of all records, clients and aliases."""
     row = tables.get(STATE, _SEQUENCE)
     return 0 if row is None else int(_SEQUENCE_ROW.unpack(row)[1])
 
 
 def read_expiry(tables: ReadTables, key: bytes) -> int:
-    """The time at which a record expires; 0 if there is none."""
+    """Return the time at which a record expires, or 0 if there is none."""
     row = tables.get(RECORDS, key)
     return 0 if row is None else int(HEAD.unpack_from(row)[2])
 

@@ -119,14 +119,14 @@ class RecordsAct(NamedTuple):
 
     number: int
     what: str
-    """`forgotten` or `imported`."""
+    """What was done to the records, which is `forgotten` or `imported`."""
     detail: str
     """The selection that was forgotten; or the number of imported records, and their file."""
     author: str
     node: str
     reason: str
     time: int
-    """Milliseconds of cluster time."""
+    """The time of the act, in milliseconds of cluster time."""
 
 
 class GreylistMachine(GatedMachine):
@@ -174,11 +174,8 @@ class GreylistMachine(GatedMachine):
                     return None
                 case "import":
                     return self._import(tables, time, *_parts(command, 2))
-        except (
-            TypeError,
-            ValueError,
-            LookupError,
-        ) as error:  # Results must not have the wording of one Python version.
+        except (TypeError, ValueError, LookupError) as error:
+            # The text of the error is left out, because it may differ between versions of Python.
             raise Rejected("malformed greylist command", subject=NAME) from error
         raise Rejected(f"the greylist knows no command {command[0]!a:.40}", subject=NAME)
 
@@ -469,7 +466,7 @@ def read_settings(tables: ReadTables) -> SettingsRevision:
 
 
 def read_settings_history(tables: ReadTables, limit: int) -> list[list[Value]]:
-    """The newest `limit` changes of settings, newest first: [revision, changes, author, reason, time, node]."""
+    """Return the newest `limit` changes of settings, newest first: [revision, changes, author, reason, time, node]."""
     newest = read_settings(tables).revision
     rows = tables.scan(SETTINGS, NUMBER.pack(max(1, newest - limit + 1)), NUMBER.pack(newest + 1), limit=limit)
     return [codec.unpack(row) for _, row in reversed(rows)]
@@ -492,7 +489,7 @@ def read_former_widths(tables: ReadTables, settings: Settings) -> tuple[tuple[in
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[RecordsAct]:
-    """Up to `limit` acts after the number `after`, in order."""
+    """Return up to `limit` acts after the number `after`, in order."""
     return [RecordsAct(*fields) for fields in trail.read(tables, after, limit)]
 
 
@@ -506,12 +503,12 @@ def read_totals(tables: ReadTables) -> dict[bytes, tuple[int, int, int, int]]:
 
 
 def read_record_count(tables: ReadTables) -> int:
-    """The number of records, including expired ones that are not deleted yet."""
+    """Return the number of records, including expired ones that are not deleted yet."""
     return expiry.read_indexed(tables) - clients.read_client_counts(tables)[0] - read_alias_count(tables)
 
 
 def read_record(tables: ReadTables, key: bytes) -> Record | None:
-    """The record of a triplet, expired or not."""
+    """Return the record of a triplet, expired or not."""
     row = tables.get(RECORDS, key)
     return None if row is None else Record.unpack(row)
 
@@ -574,12 +571,12 @@ def _unpack_settings(row: bytes | None) -> tuple[int, dict[str, Value]]:
 
 @lru_cache(maxsize=2)
 def _settings_in(row: bytes | None) -> SettingsRevision:
-    """The settings in a row. Cached, because every log entry with a check needs them."""
+    """Return the settings in a row. They are cached, because every log entry with a check needs them."""
     return SettingsRevision(*_unpack_settings(row))
 
 
 def _parts(command: Value, count: int) -> list[Value]:
-    """The `count` arguments of a command. Raises `ValueError`."""
+    """Return the arguments of a command. Raises `ValueError` unless there are exactly `count`."""
     parts: list[Value] = list(command[1:])
     if len(parts) != count:
         raise ValueError(count)

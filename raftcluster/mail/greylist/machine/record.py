@@ -46,7 +46,7 @@ class Record(NamedTuple):
         return row + triplet
 
     def without_deferral(self, node: bytes) -> Record:
-        """The record with one deferral less at `node`, if it has any."""
+        """Return the record with one deferral less at `node`, if it has any."""
         counters = tuple((each, max(0, deferred - (each == node)), passed) for each, deferred, passed in self.counters)
         return self._replace(counters=counters)
 
@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 
 def decode_record(key: bytes, row: bytes) -> Record:
-    """The record in a row. Raises `ValueError` or `struct.error` when that is damaged."""
+    """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
     inspect_record(key, row)
     return Record.unpack(row)
 
@@ -97,10 +97,10 @@ def inspect_record(key: bytes, value: bytes) -> None:
 
 
 def node_label(node_id: str) -> bytes:
-    """A node's name in records: the first bytes of its id."""
+    """Return a node's name in records: the first bytes of its id."""
     return node_id.encode()[:NODE_BYTES].ljust(NODE_BYTES, b"\0")
 
 
 def node_text(label: bytes) -> str:
-    """A node's label as text."""
+    """Return a node's label as text."""
     return label.rstrip(b"\0").decode("utf-8", "replace")

@@ -91,13 +91,13 @@ class Triplet(NamedTuple):
 
     @classmethod
     def of(cls, settings: Settings, client: str, sender: str | bytes, recipient: str | bytes) -> Triplet:
-        """The triplet of a mail under these settings. Raises `Rejected`."""
+        """Return the triplet of a mail under these settings. Raises `Rejected` for an invalid client or recipient."""
         network = network_of(client, settings.network4, settings.network6)
         return cls(network, normal_sender(sender), normal_recipient(recipient))
 
 
 def triplet_of(packed: bytes) -> Triplet | None:
-    """The triplet in packed bytes; None when a faulty member has sent anything else."""
+    """Return the triplet in packed bytes, or None when a faulty member has sent anything else."""
     parts = []
     while packed:
         end = 2 + int.from_bytes(packed[:2], "big")
@@ -114,7 +114,7 @@ def pack_triplet(network: bytes, sender: bytes, recipient: bytes) -> bytes:
 
 
 def network_in(packed: bytes) -> bytes:
-    """The network of a packed triplet."""
+    """Return the network of a packed triplet."""
     return packed[2 : 2 + int.from_bytes(packed[:2], "big")]
 
 
@@ -145,7 +145,7 @@ def network_of(client: str, prefix4: int, prefix6: int) -> bytes:
 
 
 def normal_sender(sender: str | bytes) -> bytes:
-    """The normal form of an envelope sender; empty for the null sender."""
+    """Return the normal form of an envelope sender. The result is empty for the null sender."""
     address = _folded(sender)
     if address in (b"", b"<>"):
         return b""
@@ -156,7 +156,7 @@ def normal_sender(sender: str | bytes) -> bytes:
 
 
 def normal_recipient(recipient: str | bytes) -> bytes:
-    """The normal form of an envelope recipient. Raises `Rejected` when it is empty."""
+    """Return the normal form of an envelope recipient. Raises `Rejected` when it is empty."""
     address = _folded(recipient)
     if not address:
         raise Rejected("the recipient is empty", subject="recipient")
@@ -165,7 +165,7 @@ def normal_recipient(recipient: str | bytes) -> bytes:
 
 
 def to_bytes(address: str | bytes) -> bytes:
-    """The bytes that the client has sent. Text that stands for no bytes is escaped."""
+    """Return the bytes that the client has sent. Text that stands for no bytes is escaped."""
     if not isinstance(address, str):
         return address
     try:

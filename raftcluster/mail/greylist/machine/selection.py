@@ -68,7 +68,10 @@ class Selection:
         return list(self.named) == [rules.CLIENT]
 
     def matches(self, key: bytes, packed: bytes) -> bool:
-        """True if the record with this key and packed triplet is selected. Without a triplet only its key can match."""
+        """Return True if the record with this key and packed triplet is selected.
+
+        Without a triplet only its key can match.
+        """
         if self.key is not None:
             return key == self.key
         triplet = triplet_of(packed)
@@ -87,7 +90,7 @@ class Selection:
         )
 
     def matches_network(self, network: bytes) -> bool:
-        """True if a client network overlaps the selected one."""
+        """Return True if a client network overlaps the selected one."""
         if self._network is None or not network:
             return False
         version, wanted, prefix = self._network
@@ -101,7 +104,7 @@ class Selection:
         return wanted >> shift == found >> shift
 
     def __str__(self) -> str:
-        """The text in the audit trail."""
+        """Describe the selection for the audit trail."""
         return " ".join(
             f"{kind} {each.hex() if isinstance(each, bytes) else each}" for kind, each in self.named.items()
         )

@@ -28,7 +28,8 @@ LIFE_MAX: Final = 10 * 365 * DAY
 AUTO_ALLOW_MAX: Final = 1_000
 ZONES_MAX: Final = 8
 _ZONES: Final = re.compile(r"(?a) ?([\w-]{1,63}(\.[\w-]{1,63}){1,8}\.?([ ,]{1,4}|\Z))" + f"{{,{ZONES_MAX}}}")
-TEXT_BYTES: Final = 200  # With "DEFER_IF_PERMIT 4.2.0 " and the seconds it still fits in one SMTP reply line.
+TEXT_BYTES: Final = 200
+"""A text of this length still fits in one SMTP reply line, together with the status code and the seconds."""
 
 _FIRST: Final = tuple(
     "delay window life network4 network6 auto_allow replicate privacy lab skip_spf training on_unavailable ack "
@@ -290,7 +291,7 @@ class Settings:
 
     @classmethod
     def of(cls, values: Mapping[str, Value]) -> Settings:
-        """The defaults with `values`. Raises `Rejected`."""
+        """Return settings with these `values`, and defaults for the rest. Raises `Rejected` if they are invalid."""
         if values:
             check_names(values)
         return cls(**values)
@@ -312,11 +313,11 @@ class Settings:
         return merged
 
     def values(self) -> dict[str, Value]:
-        """All settings by name, in the order of their definition."""
+        """Return all settings by name, in the order of their definition."""
         return asdict(self)
 
     def warnings(self) -> list[str]:
-        """Advice to the operator about settings that are valid but unfit for real mail."""
+        """Return advice for the operator about settings that are valid but unfit for real mail."""
         return [SHORT_DELAY] if self.delay < DELAY_MIN_PRODUCTION else []
 
     def without_cluster(self) -> Literal["pass", "defer"]:
@@ -328,15 +329,15 @@ class Settings:
         return "pass" if self.training or self.on_unavailable == "local" else self.on_unavailable
 
     def dnsbl_zones(self) -> list[str]:
-        """The names in `dnsbl`."""
+        """Return the names in `dnsbl`."""
         return self.dnsbl.replace(",", " ").split()
 
     def waits(self) -> Waits:
-        """The times that decide, rounded to milliseconds."""
+        """Return `delay`, `window` and `life` in whole milliseconds."""
         return Waits(round(self.delay * 1000), round(self.window * 1000), round(self.life * 1000))
 
     def access_line_waits(self) -> Waits:
-        """`waits` for a client on an access line."""
+        """Return the times of `waits` for a client on an access line, whose delay may be longer."""
         delay, window, life = self.waits()
         if self.delay >= DELAY_MIN_PRODUCTION:
             delay = max(delay, min(round(self.access_line_delay * 1000), window // 2))
@@ -351,7 +352,7 @@ CHOICES: Final = frozenset(name for name in NAMES if get_origin(_TYPES[name]) is
 
 
 def features_needed(changes: Mapping[str, Value]) -> list[str]:
-    """The features of the settings, choices and texts in `changes`."""
+    """Return the features that must be enabled for the settings, choices and texts in `changes`."""
     choices = [
         each for name, value in changes.items() for each in FEATURES.needed_for(f"greylist choice {name}", [value])
     ]

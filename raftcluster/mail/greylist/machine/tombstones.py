@@ -129,20 +129,20 @@ def sweep(tables: Tables, time: int, budget: int) -> None:
 
 
 def tombstone_key(selection: Selection) -> bytes:
-    """The key of a selection's tombstone."""
+    """Return the key of a selection's tombstone."""
     if selection.key is not None:
         return TRIPLET + selection.key
     return _OTHER + blake2b(codec.pack(selection.named), digest_size=16).digest()
 
 
 def read_tombstone(tables: ReadTables, key: bytes) -> GreylistTombstone | None:
-    """The tombstone with this key, also when it has ended."""
+    """Return the tombstone with this key, also when it has ended."""
     row = tables.get(FORGOTTEN, key)
     return None if row is None else GreylistTombstone.unpack(row)
 
 
 def is_forgotten(tables: ReadTables, key: bytes, time: int) -> bool:
-    """True if the triplet with this key was forgotten by name, at most one life ago."""
+    """Return True if the triplet with this key was forgotten by name, at most one life ago."""
     stone = read_tombstone(tables, TRIPLET + key)
     return stone is not None and time < stone.until
 
