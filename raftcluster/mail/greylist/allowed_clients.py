@@ -34,22 +34,22 @@ class AllowedClients:
         self._lock = threading.Lock()
         """This lock is never held while waiting for the tick thread."""
         self._keys: set[bytes] = set()
-        self._reached = 0
+        self._last_sequence = 0
         """The sequence of the last key that was read."""
-        self._stale = True
-        self._look = -LATE_SECONDS
+        self._is_stale = True
+        self._next_read_at = -LATE_SECONDS
         """The moment of `time.monotonic()` from which the table may be read again."""
         host.on_apply(machine, self._on_apply)
 
     @property
     def due(self) -> bool:
         """True if `refresh` should be called after a check."""
-        return self._stale and time.monotonic() >= self._look
+        return self._is_stale and time.monotonic() >= self._next_read_at
 
     @property
     def late(self) -> bool:
         """True if `refresh` must be called before a check."""
-        return self._stale and time.monotonic() >= self._look + LATE_SECONDS - LOOK_SECONDS
+        return self._is_stale and time.monotonic() >= self._next_read_at + LATE_SECONDS - LOOK_SECONDS
 
     @property
     def is_empty(self) -> bool:
@@ -58,20 +58,20 @@ class AllowedClients:
 
     def refresh(self) -> None:
         """Read the new keys, page by page. Waits for the tick thread."""
-        self._stale = False
-        self._look = time.monotonic() + LOOK_SECONDS
+        self._is_stale = False
+        self._next_read_at = time.monotonic() + LOOK_SECONDS
         more = True
         while more:
-            reached = self._reached
+            reached = self._last_sequence
             try:
                 keys, last = self._brief_reads.run(partial(self._read_page, reached))
             except (Unavailable, OutcomeUnknown, StorageRefusal):
-                self._stale = True
+                self._is_stale = True
                 return
             with self._lock:
-                if self._reached == reached:  # Otherwise another thread has read the same page.
+                if self._last_sequence == reached:  # Otherwise another thread has read the same page.
                     self._keys.update(keys)
-                    self._reached = last
+                    self._last_sequence = last
             more = len(keys) == limits.SCAN_ROWS
 
     def _read_page(self, after: int, deadline: float) -> tuple[list[bytes], int]:
@@ -89,4 +89,4 @@ class AllowedClients:
             self._keys.discard(client_key(network))
 
     def _on_apply(self, index: int) -> None:
-        self._stale = True
+        self._is_stale = True

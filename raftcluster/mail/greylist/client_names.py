@@ -49,7 +49,7 @@ def is_generic_name(name: str | None, client: str) -> bool:
     `client` is the IP address. The result is False for a client without a name.
     """
     is_generated = _is_generated(name)
-    return _has_address(_split(name)[0], client) if is_generated is None else is_generated
+    return _has_address(_split_name(name)[0], client) if is_generated is None else is_generated
 
 
 def depends_on_address(name: str | None) -> bool:
@@ -59,13 +59,13 @@ def depends_on_address(name: str | None) -> bool:
 
 def is_access_line(name: str | None) -> bool:
     """Return True for a generic name with a word such as `dsl`: no mail server is expected there."""
-    return bool(_ACCESS.search(_split(name)[0]))
+    return bool(_ACCESS.search(_split_name(name)[0]))
 
 
 @lru_cache(maxsize=_NAMES_KEPT)
 def must_wait_longer(name: str) -> bool:
     """Return True for an access line, unless its name also has a sign of a server, such as `static` or `mail`."""
-    host = _split(name)[0]
+    host = _split_name(name)[0]
     return is_access_line(name) and not ("static" in host or _RENTED.search(host) or _MAIL.search(host))
 
 
@@ -80,7 +80,7 @@ def pool_of(name: str | None, client: str) -> str:
 
     The result is empty for a generic name, and for a client without a name, which Postfix calls `unknown`.
     """
-    return "" if is_generic_name(name, client) else _split(name)[1]
+    return "" if is_generic_name(name, client) else _split_name(name)[1]
 
 
 def load_suffixes() -> None:
@@ -91,7 +91,7 @@ def load_suffixes() -> None:
 @lru_cache(maxsize=_RECENT_NAMES)
 def _is_generated(name: str | None) -> bool | None:
     """Return whether a name is generic, or None if that depends on whether it contains the client's address."""
-    host, organisation = _split(name)
+    host, organisation = _split_name(name)
     if _ACCESS.search(host):
         return True
     if not host or _MAIL.search(host):
@@ -104,7 +104,7 @@ def _is_generated(name: str | None) -> bool | None:
 
 
 @lru_cache(maxsize=_RECENT_NAMES)
-def _split(name: str | None) -> tuple[str, str]:
+def _split_name(name: str | None) -> tuple[str, str]:
     """Return the labels before the registered domain, and that domain."""
     name = (name or "").lower().rstrip(".")
     if not _NAME.fullmatch(name):

@@ -98,15 +98,15 @@ class Decider:
         self._brief_reads = brief_reads
         self._gate = gate
         self._outage = outage
-        self._given_up: Outage | None = None
+        self._outage_waited_out: Outage | None = None
         """The outage during which a check has last waited in vain."""
         self._host = host
         self._local = local
         self._allowed_clients = allowed_clients
         self.inherited = InheritedRecords(host, call_soon)
         self._lock = threading.Lock()
-        self._read_at = 0.0
-        self._degraded: OrderedDict[bytes, int] = OrderedDict()
+        self._settings_read_at = 0.0
+        self._degraded_by_triplet: OrderedDict[bytes, int] = OrderedDict()
         self.headers: OrderedDict[str, bytes] = OrderedDict()
         """Maps each SMTP instance to the id of the request that has got the message's header."""
         self.known: SettingsRevision | None = None
@@ -177,7 +177,7 @@ class Decider:
     @property
     def is_stale(self) -> bool:
         """True if the settings were last read more than `FRESH_SECONDS` ago."""
-        return time.monotonic() > self._read_at + FRESH_SECONDS
+        return time.monotonic() > self._settings_read_at + FRESH_SECONDS
 
     def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
         """Read the settings from the tables. Raises `Unavailable`, `OutcomeUnknown` or `StorageRefusal`."""
@@ -190,13 +190,13 @@ class Decider:
 
     def refresh_settings(self, *, is_brief: bool = False) -> SettingsRevision:
         """Read the settings from this node's tables. If that fails, return the last known ones, or the defaults."""
-        self._read_at = time.monotonic()
+        self._settings_read_at = time.monotonic()
         try:
             return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
         except CANNOT_DECIDE:
             return self.known or SettingsRevision(0, {})
 
-    def _learn(self, current: SettingsRevision) -> SettingsRevision:
+    def _adopt_from_answer(self, current: SettingsRevision) -> SettingsRevision:
         """Adopt the newer settings with which a check was answered, and return them."""
         if (known := self.known) is not None and known.revision == current.revision:
             return known
@@ -236,7 +236,7 @@ class Decider:
         outage = self._outage()
         if (
             outage is not None
-            and (not outage.can_elect or outage is self._given_up)
+            and (not outage.can_elect or outage is self._outage_waited_out)
             and time.monotonic() - outage.since >= deadline * OUTAGE_SHARE
         ):
             return LEAST_SECONDS
@@ -298,7 +298,7 @@ class Decider:
                 self._allowed_clients.refresh()  # This runs on the tick thread, so the read does not wait.
         else:  # The check was made under older settings than these.
             _, revision, changes = result
-            request.renew(self._learn(SettingsRevision(revision, changes)))
+            request.renew(self._adopt_from_answer(SettingsRevision(revision, changes)))
             request.next_operation()
             self.submit(request, on_verdict, end)
 
@@ -308,7 +308,7 @@ class Decider:
         """Decide as `on_unavailable` says. May wait for the tick thread."""
         outage = self._outage()
         if outage is not None and time.monotonic() - outage.since >= limits.OUTAGE_SECONDS:
-            self._given_up = outage  # A majority that has only just returned gets the time for its election.
+            self._outage_waited_out = outage  # A majority that has only just returned gets the time for its election.
         current = self.refresh_settings()
         settings = current.settings
         if settings.replicate and settings.on_unavailable != "local":
@@ -333,7 +333,7 @@ class Decider:
 
         def on_decided(answer: CheckOutcome | SettingsRevision | None) -> None:
             if isinstance(answer, SettingsRevision):
-                request.renew(self._learn(answer))
+                request.renew(self._adopt_from_answer(answer))
                 again()
             elif answer is None:
                 settings = request.current.settings
@@ -410,15 +410,15 @@ class Decider:
     def _count_degraded(self, request: CheckRequest, verdict: Verdict) -> Verdict:
         with self._lock:
             self.degraded[verdict.action] += 1
-            self._degraded[request.key] = self._degraded.pop(request.key, 0) + 1
-            if len(self._degraded) > DEGRADED_KEPT:
-                self._degraded.popitem(last=False)
+            self._degraded_by_triplet[request.key] = self._degraded_by_triplet.pop(request.key, 0) + 1
+            if len(self._degraded_by_triplet) > DEGRADED_KEPT:
+                self._degraded_by_triplet.popitem(last=False)
         return verdict
 
     def degraded_of(self, key: bytes) -> int:
         """Return how many degraded verdicts this node has given about a triplet, as far as it remembers."""
         with self._lock:
-            return self._degraded.get(key, 0)
+            return self._degraded_by_triplet.get(key, 0)
 
     def _has_header(self, settings: Settings, instance: str | None, ident: bytes | None) -> bool:
         """Return True if a first pass gets the header X-Greylist.

@@ -96,7 +96,7 @@ class DnsChecks:
 
         def on_facts(facts: DnsFacts) -> None:
             if objection(facts):
-                self._rejoin(request, partial(self._review_correspondent, request, on_verdict, end), end)
+                self._submit_with_others(request, partial(self._review_correspondent, request, on_verdict, end), end)
             else:
                 on_verdict(self._exempt(exemption.reason), None)
 
@@ -183,7 +183,7 @@ class DnsChecks:
             if objection(facts):
                 repetition = request.repeated(request.mail)
                 repetition.require_wait()
-                self._rejoin(repetition, on_final, end)
+                self._submit_with_others(repetition, on_final, end)
             else:
                 on_final(verdict, None)
 
@@ -269,9 +269,9 @@ class DnsChecks:
             newer.add(hash(repetition.instance))
             if len(newer) >= SPF_REPEATED:
                 self._repeated = (set(), newer)
-        self._rejoin(repetition, on_verdict, end)
+        self._submit_with_others(repetition, on_verdict, end)
 
-    def _rejoin(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
+    def _submit_with_others(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
         """Submit a check in one batch with the others that become ready at the same time."""
         with self._lock:
             self._ready.append((request, on_verdict, end))

@@ -122,10 +122,10 @@ class LocalDecisions(Background):
         self._lock = threading.Lock()
         self._troubles = QuietLog(log)
         # Only the background thread uses the following attributes.
-        self._merging = False
-        self._wanted: list[_MergeFirst] = []
+        self._is_merging = False
+        self._awaited_merges: list[_MergeFirst] = []
         """Checks wait for these triplets, so they are merged first."""
-        self._repeated: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
+        self._recent_outcomes: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
         """The outcomes of recent checks, by request id."""
         self._time = ClockReading(now=0, certain=0)
         """The clock at the last look at the cluster's tables."""
@@ -209,11 +209,11 @@ class LocalDecisions(Background):
 
     def _step(self) -> float:
         requests, has_merge_failed = self._take_jobs()
-        if late := [each for each in self._wanted if each.end <= time.monotonic()]:
+        if late := [each for each in self._awaited_merges if each.end <= time.monotonic()]:
             text = "the cluster has not taken what this node decided alone in time"
-            self._report(late, Unavailable(text, subject=NAME))
+            self._resume_checks(late, Unavailable(text, subject=NAME))
         added = self._decide(requests) if requests else 0
-        if not self._merging and (self._wanted or not (requests or has_merge_failed)):
+        if not self._is_merging and (self._awaited_merges or not (requests or has_merge_failed)):
             self._merge()
         else:
             self._remove_expired(2 * added)
@@ -224,7 +224,7 @@ class LocalDecisions(Background):
             requests, _ = self._take_jobs()
             if requests:
                 self._decide(requests)
-        self._report(self._wanted, Unavailable("the node is closed", subject=self._host.name))
+        self._resume_checks(self._awaited_merges, Unavailable("the node is closed", subject=self._host.name))
 
     def _take_jobs(self) -> tuple[list[_Decide], bool]:
         """Take queued jobs until there are `GROUP` requests. Return those, and whether a merge has failed."""
@@ -235,22 +235,22 @@ class LocalDecisions(Background):
             if isinstance(job, _Decide):
                 requests.append(job)
             elif isinstance(job, _MergeFirst):
-                self._want(job)
+                self._prioritize_merge(job)
             else:
                 has_merge_failed = self._on_merge_result(job)
         return requests, has_merge_failed
 
     def _idle_seconds(self) -> float:
-        if self._wanted:
-            left = min(each.end for each in self._wanted) - time.monotonic()
+        if self._awaited_merges:
+            left = min(each.end for each in self._awaited_merges) - time.monotonic()
             return max(0.0, min(left, WANTED_SECONDS))
         unmerged = any(table.may_have_rows for table in self._tables.values())
-        return RETRY_SECONDS if unmerged and not self._merging else UNTIL_WOKEN
+        return RETRY_SECONDS if unmerged and not self._is_merging else UNTIL_WOKEN
 
-    def _want(self, job: _MergeFirst) -> None:
+    def _prioritize_merge(self, job: _MergeFirst) -> None:
         try:
             if job.key in self._records.keys:
-                self._wanted.append(job)
+                self._awaited_merges.append(job)
                 return
         except STORE_ERRORS as error:
             # The cluster decides without the node's record, which is merged later if it can be read.
@@ -270,9 +270,9 @@ class LocalDecisions(Background):
             added = len(self._records.keys) - before
             answers = decided
             for name, outcome in group.outcomes.items():
-                self._repeated[name] = outcome
-                if len(self._repeated) > REPEATED_MAX:
-                    self._repeated.popitem(last=False)
+                self._recent_outcomes[name] = outcome
+                if len(self._recent_outcomes) > REPEATED_MAX:
+                    self._recent_outcomes.popitem(last=False)
         # The last two errors come from a damaged row in the cluster's tables.
         except (RaftclusterError, ValueError, cut_short) as error:
             self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
@@ -321,7 +321,7 @@ class LocalDecisions(Background):
         key = request.key
         if current.revision < applied.current.revision:
             return applied.current
-        outcome = group.outcomes.get(request.id) or self._repeated.get(request.id)
+        outcome = group.outcomes.get(request.id) or self._recent_outcomes.get(request.id)
         if outcome is not None:
             return outcome
         if self._serve_client(request, group):
@@ -398,7 +398,7 @@ class LocalDecisions(Background):
         """
         try:
             if not self._look_up([]).current.replicate:
-                self._report(self._wanted, None)  # The check is submitted again, and decided here.
+                self._resume_checks(self._awaited_merges, None)  # The check is submitted again, and decided here.
                 self._remove_expired(CLEAN_ROWS)
                 return
             if self._time.is_guess:  # A quorum that returns just now would take the guessed times.
@@ -406,18 +406,18 @@ class LocalDecisions(Background):
             batch = self._next_batch()
         except STORE_ERRORS as error:
             self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
-            self._report(self._wanted, error)
+            self._resume_checks(self._awaited_merges, error)
             return
         if batch is not None:
             try:
                 self._host.submit(NAME, batch.command, lambda _, error: self._queue(batch._replace(error=error)))
             except STORE_ERRORS as error:  # The node has stopped for good.
                 self._queue(batch._replace(error=error))
-            self._merging = True
+            self._is_merging = True
 
     def _next_batch(self) -> _Batch | None:
         for verb, table in self._tables.items():
-            first = [each.key for each in self._wanted] if table is self._records else []
+            first = [each.key for each in self._awaited_merges] if table is self._records else []
             rows = {}
             items = []
             size = 0
@@ -434,7 +434,7 @@ class LocalDecisions(Background):
     def _on_merge_result(self, job: _Batch) -> bool:
         """Delete the merged rows, and resume the checks that wait for them. Return True if the merge has failed."""
         table, rows, _, error = job
-        self._merging = False
+        self._is_merging = False
         if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A repetition would be rejected, too.
             log.error("the cluster does not take what the node decided alone, it is dropped: %s", error)
             error = None
@@ -447,17 +447,17 @@ class LocalDecisions(Background):
                 if table is self._records and not table.keys:
                     log.info("what this node decided alone is merged")
         if table is self._records:
-            self._report([each for each in self._wanted if each.key in rows], error)
+            self._resume_checks([each for each in self._awaited_merges if each.key in rows], error)
         return error is not None
 
-    def _report(self, jobs: list[_MergeFirst], error: RaftclusterError | None) -> None:
+    def _resume_checks(self, jobs: list[_MergeFirst], error: RaftclusterError | None) -> None:
         ended = set(jobs)
-        self._wanted = [each for each in self._wanted if each not in ended]
+        self._awaited_merges = [each for each in self._awaited_merges if each not in ended]
         for each in jobs:
             each.on_merged(error)
 
     def _remove_expired(self, most: int) -> None:
-        if not most or self._merging:
+        if not most or self._is_merging:
             return
         try:
             for table in self._tables.values():

@@ -168,7 +168,7 @@ class LocalTable(Generic[R]):
     def find(self, key: bytes) -> R | None:
         """Return the value of a row, or None when there is none, or a damaged one."""
         row = self._rows.get(self.prefix + key) if self.may_have(key) else None
-        return None if row is None else self._sound(key, row)
+        return None if row is None else self._decode_if_intact(key, row)
 
     @property
     def keys(self) -> dict[bytes, None]:
@@ -183,7 +183,7 @@ class LocalTable(Generic[R]):
             row = self._rows.get(self.prefix + key) if key in self.keys else None
             if row is None:
                 continue
-            value = self._sound(key, row)
+            value = self._decode_if_intact(key, row)
             if value is None:
                 log.error(
                     "the row %s%s of this node's own store is damaged, and dropped", self.prefix.decode(), key.hex()
@@ -216,7 +216,7 @@ class LocalTable(Generic[R]):
         if expired := {key: row for key, row, value in self.read(keys) if value.expires <= now}:
             self.remove(expired)
 
-    def _sound(self, key: bytes, row: bytes) -> R | None:
+    def _decode_if_intact(self, key: bytes, row: bytes) -> R | None:
         try:
             return self._decode(key, row)
         except (ValueError, error):

@@ -55,7 +55,7 @@ class Screen:
         """Return the network of a client."""
         settings = self.current.settings
         try:
-            network = _wide_network(client, settings.network6) or network_of(
+            network = _ipv6_network(client, settings.network6) or network_of(
                 client, settings.network4, settings.network6
             )
             return None if self.index.has_client(client) else network
@@ -129,7 +129,7 @@ class CheckPacker:
             return None
 
 
-def _wide_network(client: str, prefix: int) -> bytes:
+def _ipv6_network(client: str, prefix: int) -> bytes:
     """Return the same as `network_of` for a usual IPv6 address, at a tenth of the cost.
 
     This works if the network's last zeros are those that `::` stands for. For any other client the result is empty.

@@ -72,10 +72,10 @@ def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], fo
     """Return the lines of a file with all records that `page(after=...)` returns."""
     if form not in ("jsonl", "csv"):
         raise Rejected(f"no format {form!r:.20}", subject="format", remedy="jsonl or csv")
-    return _written(header, page, form)
+    return _export_lines(header, page, form)
 
 
-def _written(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
+def _export_lines(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
     digest = sha256()
     count = 0
     after = ""
@@ -118,7 +118,7 @@ def loaded(
             warnings.append(fault.message)
 
     try:
-        with _opened(path) as file:
+        with _open_export(path) as file:
             records = sum(1 for _ in _read(file, here, on_fault))
             if warnings and not records:
                 raise Rejected(warnings[0], subject=warnings[0].partition(":")[0], remedy="nothing was imported")
@@ -174,7 +174,7 @@ def _json_line(key: bytes, row: bytes) -> str:
     )
 
 
-def _opened(path: str | os.PathLike[str]) -> TextIO:
+def _open_export(path: str | os.PathLike[str]) -> TextIO:
     """Open the file in the encoding in which an editor may have saved it, UTF-8 or UTF-16.
 
     No code page is guessed, because bytes that are no UTF-8 belong to addresses.
@@ -213,7 +213,7 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
     ended = False
     for place, (number, line) in enumerate(_lines(file)):
         if ended:
-            on_fault(_wrong(number, "there is more behind the last line"))
+            on_fault(_line_error(number, "there is more behind the last line"))
         try:
             if not line.endswith("\n"):
                 raise ValueError("is cut, or longer than any record")
@@ -222,7 +222,7 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
                 _check_header(_values(form, _HEADER, line, MAGIC), here)
             elif form == "csv" and line.startswith(("key", '"key"')):
                 if _cells(line) != list(_COLUMNS):
-                    raise _wrong(number, "the columns are others")
+                    raise _line_error(number, "the columns are others")
             elif line.startswith(('{"records"', "end", '"end"')):
                 ended = True
                 written, checksum = _values(form, _TRAILER, line, "end")
@@ -237,15 +237,15 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
         except (ValueError, TypeError, LookupError, error, RecursionError) as wrong:
             reason = str(wrong) if type(wrong) is ValueError else "is no record"
             if place > 0:
-                on_fault(_wrong(number, reason))
+                on_fault(_line_error(number, reason))
             elif reason.startswith(("is of version", "is cut")):
-                raise _wrong(number, reason) from wrong
+                raise _line_error(number, reason) from wrong
             else:
                 remedy = "nothing was imported; `greylist move-in` reads plain CSV and the files of other greylisters"
-                raise _wrong(number, "is not the beginning of greylist records", remedy) from wrong
+                raise _line_error(number, "is not the beginning of greylist records", remedy) from wrong
         digest.update(_raw(line))
     if not ended:
-        on_fault(_wrong(number + 1, "the last line is missing: the file is cut"))
+        on_fault(_line_error(number + 1, "the last line is missing: the file is cut"))
 
 
 def _check_header(values: list[Any], here: dict[str, Value]) -> None:
@@ -361,5 +361,5 @@ def _raw(text: Any) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _wrong(number: int, problem: str, remedy: str = "nothing was imported") -> Rejected:
+def _line_error(number: int, problem: str, remedy: str = "nothing was imported") -> Rejected:
     return Rejected(f"line {number}: {problem}", subject=f"line {number}", remedy=remedy)

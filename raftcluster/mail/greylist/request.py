@@ -85,7 +85,7 @@ class CheckRequest:
         self.id: bytes | None = None
         if mail.instance:
             name = mail.instance.encode("utf-8", "surrogatepass")
-            self.id = _derived(node_id.encode(), name, self.recipient)
+            self.id = _derive_id(node_id.encode(), name, self.recipient)
         self.operation = self.id
         """The request id of the next operation."""
         self.renew(current)
@@ -198,7 +198,7 @@ class CheckRequest:
     def next_operation(self) -> None:
         """Derive a new request id, because the check is submitted again with newer settings or an answer from DNS."""
         if self.operation is not None:
-            self.operation = _derived(self.operation, self.current.revision.to_bytes(8, "big"))
+            self.operation = _derive_id(self.operation, self.current.revision.to_bytes(8, "big"))
 
     @property
     def may_be_allowed(self) -> bool:
@@ -212,7 +212,7 @@ class CheckRequest:
         self.renew(self.current)
 
 
-def _derived(*parts: bytes) -> bytes:
+def _derive_id(*parts: bytes) -> bytes:
     packed = b""
     for part in parts:
         packed += len(part).to_bytes(4) + part

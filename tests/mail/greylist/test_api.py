@@ -230,7 +230,7 @@ def test_stored_degraded_triplets_are_bounded(
     host.failure = Unavailable("no quorum")
     for number in range(50):
         greylist.check(**{**MAIL, "recipient": f"b{number}x@example.org"})
-    assert len(greylist._decider._degraded) == 10
+    assert len(greylist._decider._degraded_by_triplet) == 10
 
 
 # --- `ack = early`, of earlier versions

@@ -83,7 +83,7 @@ def test_every_request_is_answered_in_time(
         server = stack.enter_context(closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=DEADLINE)))
         server.start()
         clients = [stack.enter_context(PolicyClient(server.address)) for _ in MAILS]
-        node.greylist._decider._read_at -= decider.FRESH_SECONDS
+        node.greylist._decider._settings_read_at -= decider.FRESH_SECONDS
         with hanging(node):
             began = time.monotonic()
             for client, (attributes, _) in zip(clients, MAILS, strict=True):

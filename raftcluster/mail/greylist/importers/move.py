@@ -31,9 +31,9 @@ from raftcluster.mail.greylist.machine.settings import NAMES, Settings
 from raftcluster.mail.greylist.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
-_REST: Final = 1.5
+_PAUSE_FACTOR: Final = 1.5
 """After each command the move pauses for this multiple of its duration, so that most checks are not held up."""
-_REST_SECONDS: Final = 0.15
+_LONGEST_PAUSE_SECONDS: Final = 0.15
 """No pause is longer than this, because a slower command has mostly waited for the network or the disk."""
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
@@ -153,11 +153,11 @@ def _file_errors() -> Iterator[None]:
         raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
 
 
-def _paced(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
+def _put_and_pause(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
     """Make the call, then leave the nodes to their checks for a while."""
     start = time.monotonic()
     counts = put(*arguments)
-    time.sleep(min(_REST * (time.monotonic() - start), _REST_SECONDS))
+    time.sleep(min(_PAUSE_FACTOR * (time.monotonic() - start), _LONGEST_PAUSE_SECONDS))
     return counts
 
 
@@ -209,10 +209,10 @@ class _Move:
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighbouring keys share pages of the table, and neighbouring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
-        forgotten = put_all(chain.from_iterable(records), partial(_paced, api.put), why)["forgotten"]
+        forgotten = put_all(chain.from_iterable(records), partial(_put_and_pause, api.put), why)["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
-            forgotten += _paced(api.put_clients, batch)[2]
+            forgotten += _put_and_pause(api.put_clients, batch)[2]
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:

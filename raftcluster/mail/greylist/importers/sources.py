@@ -50,7 +50,7 @@ def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
     """
     if path.is_char_device() or path.is_block_device():
         raise Rejected(f"{path} is a device", subject=str(path), remedy="name a file")
-    measured = partial(_measured, path, limit_bytes or MOVE_IN_BYTES)
+    measured = partial(_blocks_within_limits, path, limit_bytes or MOVE_IN_BYTES)
     with ExitStack() as stack:
         file: IO[bytes] = stack.enter_context(path.open("rb"))
         if not file.seekable():
@@ -139,7 +139,7 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
     raise Rejected(f"{subject} cannot be read: {command[0]}: {problem}", subject=subject, remedy=remedy)
 
 
-def _measured(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
+def _blocks_within_limits(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
     """Yield the blocks of `file`. Raises `Rejected` beyond the limits."""
     size = lines = unended = 0
     is_text = True

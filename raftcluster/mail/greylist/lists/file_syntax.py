@@ -124,7 +124,7 @@ def parse(
                 if first != own:
                     raise Rejected(f"an earlier line says {first}", remedy="remove one of them")
                 if (is_expression or kind == rules.SENDER) and (
-                    why := list_warning(kind, pattern if is_expression else _bare(written))
+                    why := list_warning(kind, pattern if is_expression else _unquote(written))
                 ):
                     on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], why))
         except Rejected as error:
@@ -195,7 +195,7 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
             raise Rejected("a regular expression is written /.../, without spaces and with no flag but i")
         kind = rules.CLIENT_NAME if is_client else about
         return kind, to_pattern(kind, expression)
-    written = _bare(written)
+    written = _unquote(written)
     if "@" in written or written == "<>":
         if is_client:
             raise Rejected("a mail address is no client", remedy="import it with --about sender or recipient")
@@ -212,7 +212,7 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
     return domain_kind, domain
 
 
-def _bare(written: str) -> str:
+def _unquote(written: str) -> str:
     """Remove a trailing comma, and the quotes or angle brackets around a pattern."""
     written = written.removesuffix(",")
     ends = written[:1] + written[-1:]
