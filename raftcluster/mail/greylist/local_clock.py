@@ -2,7 +2,7 @@
 
 It shows cluster time once the node has heard that from a leader. Until then, the time that reads get stands at the last
 applied entry, and no wait would end by it. So the node guesses. The guess begins with the wall clock at the node's
-start, but not before the last entry or the node's last decision, and runs on with the boot clock, which nobody sets.
+start, but not before the last entry or the node's last decision, and runs on with the boot clock, which is never set.
 
 A guess is as wrong as that wall clock. When the cluster's time becomes known, the difference is a `Correction` of all
 guessed times in the node's own records. So each sender keeps the time that it has waited.

@@ -26,7 +26,7 @@ cdef inline int add_span(Draft* draft, Span part) except -1:
 
 
 cdef int add_counted(Draft* draft, int width, Span first, Span second, Span third) except -1:
-    """Each part after its length, which has `width` bytes."""
+    """Append three parts, each preceded by its length in `width` bytes."""
     cdef Span[3] parts = [first, second, third]
     for at in range(3):
         write_number(reserve(draft, width), width, parts[at].size)
@@ -59,7 +59,7 @@ cdef inline Span whole(bytes value) except *:
 
 
 cdef inline Span ascii_text(value) except *:
-    """Empty unless `value` is text in ASCII."""
+    """Return the bytes of a text in ASCII, or an empty span for any other value."""
     cdef Span text = Span(<const uint8_t*>"", 0)
     if is_ascii(value):
         text.data = <const uint8_t*>PyUnicode_AsUTF8AndSize(value, &text.size)
@@ -79,7 +79,7 @@ cdef inline bint is_numeral(uint8_t sign) noexcept:
 
 
 cdef inline Py_ssize_t token_end(const uint8_t* text, Py_ssize_t at, Py_ssize_t end) noexcept:
-    """The end of the digits and small letters that begin at `at`."""
+    """Return the end of the run of digits and small letters that begins at `at`."""
     while at < end and (is_numeral(text[at]) or c'a' <= text[at] <= c'z'):
         at += 1
     return at
@@ -92,7 +92,7 @@ cdef inline bint are_numerals(const uint8_t* text, Py_ssize_t at, Py_ssize_t end
 
 
 cdef int64_t read_ipv4(Span text) noexcept:
-    """-1 for anything but four octets without leading zeros."""
+    """Return an IPv4 address as a number, or -1 unless the text is four octets without leading zeros."""
     cdef int64_t address = 0
     cdef int octet = -1, octets = 0
     cdef Py_ssize_t at
@@ -109,7 +109,7 @@ cdef int64_t read_ipv4(Span text) noexcept:
 
 
 cdef Span write_network(uint8_t* text, int64_t address, int prefix) noexcept:
-    """`network_of`, in at most 19 bytes."""
+    """Write the network of an IPv4 address as `network_of` does, which takes at most 19 bytes."""
     cdef int at, number, size = 0
     address = address >> 32 - prefix << 32 - prefix
     for at in range(5):
@@ -123,7 +123,10 @@ cdef Span write_network(uint8_t* text, int64_t address, int prefix) noexcept:
 
 
 cdef Span write_sender(uint8_t* normal, Span given) noexcept:
-    """`normal_sender`, which is no longer than the given one. Empty if it may differ from `plain_sender`, or has BATV or SRS."""
+    """Write the result of `normal_sender`, which is no longer than the given address.
+
+    The result is empty if the address has BATV or SRS, or if `plain_sender` might give another form.
+    """
     cdef uint8_t[PART_BYTES] text
     cdef uint8_t sign
     cdef Py_ssize_t at, end, size = given.size, domain = 0, plus = size, equals = size, made = 0
@@ -155,7 +158,7 @@ cdef Span write_sender(uint8_t* normal, Span given) noexcept:
 
 
 cdef bint is_identifier(const uint8_t* word, Py_ssize_t size) noexcept:
-    """`_TOKEN` and `_RANDOM`"""
+    """Return True if a word matches both `_TOKEN` and `_RANDOM` of addresses.py."""
     if not 8 <= size < 24:
         return size >= 24
     cdef Py_ssize_t at, first_digit = size
@@ -175,7 +178,10 @@ cdef bint is_identifier(const uint8_t* word, Py_ssize_t size) noexcept:
 
 
 cdef Span write_service(uint8_t* service, Span sender) noexcept:
-    """`service_of` a result of `write_sender`. Empty if that is, may have a UUID, or has something to replace in its domain."""
+    """Write what `service_of` returns for a result of `write_sender`.
+
+    The result is empty if the sender is empty, may have a UUID, or has something to replace in its domain.
+    """
     cdef const uint8_t* text = sender.data
     cdef Py_ssize_t at, end, size = sender.size, local = 0, made = 0, hyphens = 0, dots = 0
     for at in range(size):
@@ -276,7 +282,7 @@ cdef class CheckPacker:
         return part
 
     cdef tuple name_of(self, name, client):
-        """`Screen.name`, which is remembered by the name's shape, by the name, or by name and client."""
+        """Return the result of `Screen.name`, cached by the name's shape, by the name, or by name and client."""
         cdef bytes shape = shape_of(name)
         if shape is not None and (part := self.shapes.get(shape)) is not None:
             return None if self.has_name is not None and self.has_name(name) else part
@@ -288,7 +294,7 @@ cdef class CheckPacker:
         return part
 
     cdef bytes command_of(self, tuple mail, pool, allow, list ids):
-        """`CheckRequest.__init__` and `renew`. Appends the id, unless it returns None."""
+        """Return the command that `CheckRequest` would make, and append its id. None leaves the mail to Python."""
         client = field(mail, 0)
         name = field(mail, 1)
         given = field(mail, 2)
@@ -361,7 +367,7 @@ cdef class CheckPacker:
         self, Draft* command, Span network, bytes pool, spf_pool, Span sender, Span service, tuple forms,
         bint may_pass, bint has_spellings,
     ):
-        """`CheckRequest._aliases`"""
+        """Append the aliases that `CheckRequest._aliases` would make."""
         cdef Span[2] clients
         cdef Draft named
         cdef Py_ssize_t at, count = 1

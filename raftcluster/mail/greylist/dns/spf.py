@@ -68,7 +68,10 @@ class Budget:
     """The limits for all records of one evaluation together. Beyond them the methods raise `SpfPermError`."""
 
     def __init__(self) -> None:
-        self._networks = self._terms = self._macros = self._bytes = 0
+        self._networks = 0
+        self._terms = 0
+        self._macros = 0
+        self._bytes = 0
 
     def add_answer(self, kind: str, texts: list[str]) -> None:
         """Count the records of an answer."""

@@ -58,7 +58,8 @@ class Compiler:
         self._ranges: list[tuple[int, int, SpfResult]] = []
         self._answers: dict[tuple[str, str], CachedAnswer] = {}
         self._budget = spf.Budget()
-        self._questions = self._dns_terms = 0
+        self._questions = 0
+        self._dns_terms = 0
         self.end = time.monotonic() + limits.SPF_SECONDS
         self.expires = math.inf
         """The moment of `time.monotonic()` at which the first of the used answers expires."""

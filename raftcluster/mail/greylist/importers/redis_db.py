@@ -129,7 +129,7 @@ class _Reader:
         if first < 0xC3:
             return b"%d" % int.from_bytes(self.take(1 << (first & 3)), "little", signed=True)
         compressed = self.number()
-        _ = self.number()
+        _ = self.number()  # The length after decompression is not needed.
         self.take(compressed)
         return b""
 

@@ -141,7 +141,9 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
 
 def _blocks_within_limits(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
     """Yield the blocks of `file`. Raises `Rejected` beyond the limits."""
-    size = lines = unended = 0
+    size = 0
+    lines = 0
+    unended = 0
     is_text = True
     while block := file.read(BLOCK_BYTES):
         is_text = is_text and bool(size or not block.startswith(_DATABASES))

@@ -27,7 +27,8 @@ class Spool(Generic[Row]):
         self._parts: list[int] = []
         """The lengths of the parts in the file."""
         self._pending: list[bytes] = []
-        self._size = self._count = 0
+        self._size = 0
+        self._count = 0
 
     def __len__(self) -> int:
         return self._count

@@ -89,6 +89,7 @@ def _options() -> Any:
     import re2
 
     options = re2.Options()
-    options.case_sensitive = options.log_errors = False
+    options.case_sensitive = False
+    options.log_errors = False
     options.never_capture = True
     return options

@@ -97,7 +97,8 @@ def parse(
     """
     entries: Entries = {}
     skipped: list[SkippedLine] = []
-    conditions = expressions = 0
+    conditions = 0
+    expressions = 0
     which = rules.list_of(effect)
     plain = (effect, "")
     for number, line in _lines(text):

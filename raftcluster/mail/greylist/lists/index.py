@@ -144,7 +144,10 @@ class ListIndex:
         With `opted_in_only`, mail to a recipient without an opt-in is not greylisted.
         """
         client, name, sender, recipient = query
-        opted = of_client = of_name = of_recipient = None
+        opted = None
+        of_client = None
+        of_name = None
+        of_recipient = None
         if recipient not in self._plain_recipients:
             opted = self._opts.find_address(recipient)
             of_recipient = self._recipients.find_address(recipient)

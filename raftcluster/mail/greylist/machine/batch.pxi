@@ -51,12 +51,12 @@ cdef enum AliasTarget:
 
 
 cdef inline bint is_small(const uint8_t* number) noexcept:
-    """True for eight bytes that are far from overflowing."""
+    """Return True if a number of eight bytes is far from overflowing."""
     return number[0] == 0
 
 
 cdef bint read_standing(bytes row, Standing* standing) except -1:
-    """False for a damaged record."""
+    """Fill in `standing` from the row of a record. Return False if the row is damaged."""
     cdef const RecordHead* head = <const RecordHead*>data_of(row)
     cdef size_t size = len(row)
     if size < sizeof(RecordHead) or not head.nodes or size < sizeof(RecordHead) + head.nodes * sizeof(NodeCounter):
@@ -66,7 +66,7 @@ cdef bint read_standing(bytes row, Standing* standing) except -1:
 
 
 cdef ClientHead* client_in(bytes row) except? NULL:
-    """NULL for a damaged row."""
+    """Return the head of a client's row, or NULL if the row is damaged."""
     cdef ClientHead* head = <ClientHead*>data_of(row)
     if <size_t>len(row) < sizeof(ClientHead):
         return NULL
@@ -84,19 +84,19 @@ cdef bytes pack_result(uint8_t passes, bint before, int64_t first, int64_t left,
 
 @cython.final
 cdef class BatchTable:
-    """A `batch.DirectTable`."""
+    """Reads and writes the three layers of a `batch.DirectTable`."""
 
     cdef dict changes, frozen
     cdef object stored
     cdef RowFinder finder
-    """`stored`, if it can be called directly."""
+    """This is the same object as `stored` if C can call that directly, and otherwise None."""
 
     def __init__(self, table):
         self.changes, self.frozen, self.stored = table
         self.finder = self.stored if isinstance(self.stored, RowFinder) else None
 
     cdef bytes expect(self, const uint8_t* data, Py_ssize_t size):
-        """A key that is about to be read. With all keys of a check expected first, their waits for memory overlap."""
+        """Return a key, and start to fetch its row, so that the waits for memory of several keys overlap."""
         cdef bytes key = new_bytes(data, size)
         if self.finder is not None:
             self.finder.expect(key)
@@ -120,7 +120,7 @@ cdef class CheckBatch:
     cdef bytes client_counts, triplet_mark, node
     cdef dict due, counts
     cdef list due_keys
-    """Those of `minute`."""
+    """The keys whose expiry is due in `minute`."""
     cdef int64_t[4] count
     """What is still to be added to the counts of `node`."""
     cdef bint has_count
@@ -158,7 +158,7 @@ cdef class CheckBatch:
         return results, self.new_aliases
 
     cdef bint parse(self, bytes command, CheckParts* check) except -1:
-        """False for a check that is malformed, made under other settings, or has a flag outside `terms.flags`."""
+        """Split a command into `check`. Return False if it is malformed, or has other settings or unusual flags."""
         cdef const CheckTerms* terms = &self.terms
         cdef const uint8_t* data = data_of(command)
         cdef Py_ssize_t end = len(command), head_bytes = sizeof(CheckHead), alias_bytes = 0
@@ -182,7 +182,7 @@ cdef class CheckBatch:
         return not flags & terms.hashed or check.rest_bytes == sizeof(check.head.key)
 
     cdef bytes check(self, const CheckParts* check):
-        """The result; None, with nothing changed, for a check that is left to Python."""
+        """Apply a check and return its result. None leaves the check to Python, with nothing changed."""
         cdef const CheckTerms* terms = &self.terms
         cdef int64_t time = self.time
         cdef uint8_t flags = check.head.flags
@@ -288,7 +288,7 @@ cdef class CheckBatch:
         return pack_result(terms.deferred, False, now.first, now.first + check.delay - time, 0)
 
     cdef bytes record(self, const CheckParts* check, const Standing* now, bytes own, bint is_repeated):
-        """The row after the check, with the counters of the living record `own`, which has room for another node."""
+        """Return the row after a check, with the counters of `own`, which must have room for another node."""
         cdef NodeCounter[256] counters
         cdef Py_ssize_t at, nodes = 0
         cdef const uint8_t* node = data_of(self.node)
@@ -321,7 +321,7 @@ cdef class CheckBatch:
         return row
 
     cdef tuple client_of(self, const CheckParts* check):
-        """The key and the network of a check's client."""
+        """Return the key and the network of a check's client."""
         if check.head.flags & self.terms.hashed:
             return new_bytes(check.rest, check.rest_bytes), b""
         cdef bytes network = b""
@@ -330,7 +330,10 @@ cdef class CheckBatch:
         return self.client_key(network), network
 
     cdef serve(self, const CheckParts* check):
-        """`clients.serve`: the result, False if the client is not allowed, or None to leave the check to Python."""
+        """Do the same as `clients.serve`, and return the result of the check.
+
+        False means that the client is not allowed, and None leaves the check to Python.
+        """
         key, _ = self.client_of(check)
         cdef bytes row = self.clients.get(key)
         if row is None:
@@ -351,7 +354,10 @@ cdef class CheckBatch:
         return pack_result(self.terms.served, True, 0, 0, 0)
 
     cdef bytes count_client(self, const CheckParts* check):
-        """`clients.count`: the client's key if it is new, else empty. None, with nothing changed, if `allowed` may change."""
+        """Do the same as `clients.count`. Return the client's key if it is new, and otherwise empty bytes.
+
+        If the table `allowed` might change, nothing is done and the result is None.
+        """
         key, network = self.client_of(check)
         cdef bytes row = self.clients.get(key), counts = self.state.get(self.client_counts)
         cdef ClientHead client
@@ -380,7 +386,7 @@ cdef class CheckBatch:
         return key
 
     cdef add_due(self, key, int64_t expires):
-        """`expiry.add_due`"""
+        """Note a key for the expiry index, as `expiry.add_due` does."""
         cdef int64_t minute = expires // self.terms.minute_ms + 1, hour = self.terms.hour_minutes
         if expires - self.time > self.terms.day_ms:
             minute += (hour - minute % hour) % hour

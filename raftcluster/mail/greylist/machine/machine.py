@@ -439,7 +439,8 @@ class GreylistMachine(GatedMachine):
         expected: Value,
         node: Value,
     ) -> int:
-        self._current = self._batch = None
+        self._current = None
+        self._batch = None
         self._first_attempts = {}
         revision, values = _unpack_settings(tables.get(SETTINGS, _CURRENT))
         check_names(changes, self.gate)
@@ -596,7 +597,8 @@ def _counted(old: bytes, first: int, time: int, expires: int, passed: bool, defe
     while at < end and old[at : at + NODE_BYTES] < node:
         at += NODE.size
     after = at
-    deferrals = passes = 0
+    deferrals = 0
+    passes = 0
     if at < end and old[at : at + NODE_BYTES] == node:
         after = at + NODE.size
         _, deferrals, passes = NODE.unpack_from(old, at)

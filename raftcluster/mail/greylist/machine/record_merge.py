@@ -60,7 +60,9 @@ def merge_records(
     """
     tombstones = ActiveTombstones(tables, time)
     life = current.waits.life
-    joined = expired = forgotten = 0
+    joined = 0
+    expired = 0
+    forgotten = 0
     for key, began, record in copies:
         # Tombstones are kept for one life: a copy that was kept for longer might have been forgotten.
         if record.expires <= time or record.last + life <= time or (began + life <= time and began):
@@ -90,7 +92,9 @@ def merge_clients(
 ) -> list[int]:
     """Merge copies of clients' records. Returns the numbers of joined, expired and forgotten copies."""
     tombstones = ActiveTombstones(tables, time)
-    joined = expired = forgotten = 0
+    joined = 0
+    expired = 0
+    forgotten = 0
     for key, _, client in copies:
         if client.expires <= time:
             expired += 1
