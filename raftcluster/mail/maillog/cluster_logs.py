@@ -42,12 +42,20 @@ class ClusterLogs:
 
     def read(self, since: float | None, *, follow: bool) -> MergedLog:
         """See `Node.logs`."""
-        return MergedLog(self.sources(), since, follow, self._closing)
+        new_sources = partial(self._new_sources, set())
+        return MergedLog(new_sources(), since, follow, self._closing, new_sources)
 
     def sources(self) -> dict[str, Source]:
         """Each member's log, by its name."""
+        return self._new_sources(set())
+
+    def _new_sources(self, known_ids: set[str]) -> dict[str, Source]:
+        """Return the logs of the members that are not in `known_ids`, and add their ids to that set."""
         sources: dict[str, Source] = {}
         for member in self._members.list():
+            if member.node_id in known_ids:
+                continue
+            known_ids.add(member.node_id)
             remote = MemberSource(partial(self._open, member.node_id, STREAM))
             sources[member.name] = self._page if member.node_id == self._node_id else remote
         return sources

@@ -121,23 +121,32 @@ class MergedLog:
     """Iterate over it once. It ends when the iterator is dropped, or `close` is called from any thread."""
 
     def __init__(
-        self, sources: Mapping[str, Source], since: float | None, follow: bool, closing: threading.Event
+        self,
+        sources: Mapping[str, Source],
+        since: float | None,
+        follow: bool,
+        closing: threading.Event,
+        new_sources: Callable[[], Mapping[str, Source]] = dict,
     ) -> None:
         """Begin to read the `sources`, which are keyed by the names of their nodes.
 
         Without `since`, a log that is followed begins with new entries, and any other with the oldest ones. `closing`
-        is set when the node closes, which ends the iteration.
+        is set when the node closes, which ends the iteration. While the logs are followed, `new_sources` is called
+        regularly, and returns the sources of the nodes that have joined since its last call.
         """
+        self._new_sources = new_sources
         self._since, self._follow, self._closing = since, follow, closing
         self._created_at = time.time()
+        self._looked_at = self._created_at
+        """The time of the last successful call of `new_sources`."""
         self._closed = threading.Event()
         self._notices: deque[Notice] = deque()
-        self._channels: dict[str, Queue[list[_Line] | None]] = {name: Queue(PAGES) for name in sources}
+        self._channels: dict[str, Queue[list[_Line] | None]] = {}
         """Pages; None follows the last page of existing entries."""
+        after = FROM_THE_END if follow and since is None else 0
         try:
             for name, source in sources.items():
-                thread_name = f"raftcluster-logs-{name}"
-                threading.Thread(target=self._run, args=(name, source), name=thread_name, daemon=True).start()
+                self._start(name, source, after, since or 0.0)
         except RuntimeError:  # no more threads: end those that were started
             self.close()
             raise
@@ -157,12 +166,33 @@ class MergedLog:
         """Idempotent."""
         self._closed.set()
 
+    def _start(self, name: str, source: Source, after: int, since: float) -> None:
+        """Start the thread that reads one node's log."""
+        self._channels.setdefault(name, Queue(PAGES))
+        arguments = (name, source, after, since)
+        threading.Thread(target=self._run, args=arguments, name=f"raftcluster-logs-{name}", daemon=True).start()
+
+    def _follow_new_nodes(self) -> None:
+        """Begin to read the logs of the nodes that have joined."""
+        now = time.time()
+        try:
+            sources = self._new_sources()
+        except RaftclusterError:  # The members cannot be listed now, so the next call finds the new ones.
+            return
+        for name, source in sources.items():
+            since = self._created_at if self._since is None else self._since
+            if name in self._channels:  # A host that has joined again may still have entries that were read before.
+                since = max(since, self._looked_at)
+            self._start(name, source, 0, since)
+        self._looked_at = now
+
     def _is_over(self) -> bool:
         return self._closed.is_set() or self._closing.is_set()
 
     def _batches(self) -> Iterator[LineBatch]:
         yield from self._batched(heapq.merge(*map(self._existing, self._channels.values()), key=_time))
         while self._follow and not self._closed.wait(HOLD_SECONDS) and not self._is_over():
+            self._follow_new_nodes()
             if (lines := sorted(self._new_entries(), key=_time)) or self._notices:
                 yield from self._batched(lines)
 
@@ -201,16 +231,14 @@ class MergedLog:
 
     # --- a node's thread
 
-    def _run(self, name: str, source: Source) -> None:
+    def _run(self, name: str, source: Source, after: int, since: float) -> None:
         try:
-            self._read(name, source)
+            self._read(name, source, after, since)
         finally:
             if isinstance(source, MemberSource):
                 source.close()
 
-    def _read(self, name: str, source: Source) -> None:
-        after = FROM_THE_END if self._follow and self._since is None else 0
-        since = self._since or 0.0
+    def _read(self, name: str, source: Source, after: int, since: float) -> None:
         prefix = f"{name}\t".encode()
         is_live = is_silent = False
         while not self._is_over():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -104,3 +105,29 @@ def test_a_follower_ends_with_its_node(tmp_path: Path) -> None:
         reading.join(60)
         assert not reading.is_alive()
     assert run(alone, 1, "--json").exit_code == 8, "there is no node"
+
+
+@pytest.mark.parametrize("was_member", [False, True])
+def test_a_host_that_joins_later_is_followed(tmp_path: Path, was_member: bool) -> None:
+    with Cluster(tmp_path, 2) as pair:
+        node = pair.nodes[0]
+        seen: list[tuple[str, str]] = []
+
+        def read() -> None:
+            for batch in gathering:
+                seen.extend((each.node, each.entry.sender) for each in batch.entries)
+
+        if was_member:
+            gathering = node.logs(follow=True)
+        node.members.remove("mx1")
+        pair.stop(1)
+        shutil.rmtree(pair.path(1))
+        if not was_member:
+            gathering = node.logs(follow=True)
+        reading = threading.Thread(target=read)
+        reading.start()
+        pair._join(1, str(node.members.invite("mx1")))
+        pair.start(1)
+        check(pair, 1, "new@example.net")
+        eventually(lambda: ("mx1", "new@example.net") in seen, 15)
+    reading.join(60)
