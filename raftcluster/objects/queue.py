@@ -482,6 +482,16 @@ class Queue(Replicated, Generic[V]):
 
     @added
     @read
+    def find(self, id: int) -> V | None:
+        """Look up an item without taking it. It may be ready, delayed, taken or a dead letter.
+
+        Returns:
+            The item with this id, or None if the queue does not have it.
+        """
+        return self._items.get(id)
+
+    @added
+    @read
     def count_ready(self) -> int:
         """Return the number of items that can be taken now.
 

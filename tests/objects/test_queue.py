@@ -258,3 +258,15 @@ def test_a_subclass_keeps_its_own_members_with_the_new_names(kind, is_in_mixin):
     assert jobs.postpone(1, 1, 0)
     assert len(jobs) == 1
     assert jobs.acknowledge(1)
+
+
+def test_an_item_is_found_by_its_id_until_it_is_removed():
+    jobs, _ = handle(Jobs)
+    dead = add_dead_letter(jobs, "broken")
+    number = jobs.put("scan")
+    assert jobs.find(dead) == "broken"
+    assert jobs.find(number) == "scan"
+    assert jobs.take() == Delivery("scan", number, 1)
+    assert jobs.find(number) == "scan"
+    jobs.acknowledge(number)
+    assert jobs.find(number) is None
