@@ -195,6 +195,16 @@ class SharedFiles:
                 return found
         raise _no_file(name, "" if revision is None else f" at revision {revision}")
 
+    def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, codec.Value]:
+        """Return a stored version of a file with its text. The arguments and errors are those of `get`.
+
+        Returns:
+            The fields of the version, with `text` in place of the compressed `value`.
+        """
+        version = self.get(name, node=node, revision=revision)._asdict()
+        text = unpack(name, version.pop("value"))
+        return {**version, "text": text}
+
     @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
         """Stop sharing a file. The hosts keep their copies, since Postfix defers mail when a table is missing.
