@@ -398,6 +398,8 @@ class Config:
     ) -> int:
         """Put all keys that begin with `prefix` back as they were at `revision`. This is a new change.
 
+        Without a prefix, the links to the help desk stay as they are.
+
         `reason`, `author` and `deadline` are as for `set`.
 
         Returns:
@@ -407,7 +409,10 @@ class Config:
             RevisionMismatch: One of the keys was changed meanwhile. Nothing is put back then.
             Forgotten: One of the former versions is no longer kept.
         """
-        conditions, changes = history.reversal(self.diff(revision, None, prefix))
+        found = self.diff(revision, None, prefix)
+        if not prefix:
+            found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
+        conditions, changes = history.reversal(found)
         # Even an empty change is sent. It may repeat one under `once`, and only the log knows that one's result.
         try:
             return self.transact(conditions, changes, reason=reason, author=author, deadline=deadline)

@@ -15,6 +15,8 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
 
 KEYS: Final = 50  # read in one step: a key takes up to a millisecond of the tick thread
+ACCESS_LINKS: Final = "help-desk/links/"
+"""The keys with this prefix grant access and are no settings, so a rollback changes them only if it names them."""
 ROWS: Final = 100  # verified in one step
 
 

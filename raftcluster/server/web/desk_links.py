@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
+from raftcluster.config.history import ACCESS_LINKS
 from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 LINK_CHANGE_SECONDS: Final = 5.0
 """A change of the links waits this long for a quorum, which outlasts an election."""
 
-PREFIX: Final = "help-desk/links/"
+PREFIX: Final = ACCESS_LINKS
 REVOKED: Final = "web/links-revoked"
 """While this file exists, the node refuses the links that were issued up to the time in it, in milliseconds."""
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")

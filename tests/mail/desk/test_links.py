@@ -103,8 +103,20 @@ def test_a_rollback_of_the_configuration_revives_no_link(pair: Pair) -> None:
     link = pair.webs[0].control.web_token(desk="Cy")
     before = config.revision()
     pair.webs[0].control.withdraw_desk_link(link["id"])
-    assert config.rollback(before)
+    assert config.rollback(before, desk_links.PREFIX)
     assert pair.answers(link["token"]) == [401, 401]
+
+
+def test_a_rollback_of_the_configuration_keeps_newer_links(pair: Pair) -> None:
+    config = pair.services[0].node.config
+    config.set("colour", "red")
+    before = config.revision()
+    link = pair.webs[0].control.web_token(desk="Flo")
+    config.set("colour", "blue")
+    config.rollback(before)
+    assert config.get("colour") == "red"
+    assert pair.answers(link["token"]) == [200, 200]
+    pair.webs[0].control.withdraw_desk_link(link["id"])
 
 
 def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
