@@ -69,7 +69,11 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
     The command shows the rule that decides, and the time at which the mail would pass. It changes nothing. CLIENT is an
     IP address. If you give a network, its first address is used. Write the null sender as '<>' or ''.
     """
-    output.result(control().greylist.explain(client, sender, recipient, client_name=name), output.document)
+    only_in_json = ("key", "cluster_time_ms", "settings_revision")
+    output.result(
+        control().greylist.explain(client, sender, recipient, client_name=name),
+        lambda found: output.document({row: value for row, value in found.items() if row not in only_in_json}),
+    )
 
 
 @greylist.command()

@@ -269,6 +269,8 @@ class ExplanationDict(TypedDict):
     rule: str
     text: str
     seconds_left: int
+    reply: str
+    """The text that a deferred client gets. It is empty if the mail passes, and missing at a node before 0.4."""
     passes_at_ms: int
     key: str
     network: str

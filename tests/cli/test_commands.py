@@ -165,6 +165,14 @@ def test_greylist_exemptions_say_which_are_off(run: Run, off: tuple[str, ...]) -
     assert value(run("greylist", "exemptions", "show", "--json")) == before
 
 
+def test_explain_shows_the_reply_and_no_internal_rows(run: Run, node: LocalNode) -> None:
+    shown = run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org").stdout
+    verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+    assert verdict.text in shown
+    assert not re.search("^(key|cluster time|settings revision)", shown, re.MULTILINE)
+    assert node.greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["reply"]
+
+
 def test_greylist_explains_and_counts(run: Run, node: LocalNode) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     explained = value(run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org", "--json"))

@@ -355,6 +355,7 @@ def test_explain_returns_the_rule_the_record_and_the_counters_of_nodes(host: Loc
         "rule": "early",
         "text": "first seen 60 s ago, which is less than the delay of 180 s",
         "seconds_left": 120,
+        "reply": "Greylisted, retry in 120 s",
         "passes_at_ms": host.now + 119_500,
         "key": "60f8c2d327e0326b92d55b72882a61d2",
         "pool": None,
