@@ -13,9 +13,9 @@ from click.core import ParameterSource
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli import quarantine_upkeep as upkeep
-from raftcluster.cli.common import Commands, Duration, Since, author, control
+from raftcluster.cli.common import Commands, Duration, Since, author, control, progress
 from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
-from raftcluster.errors import OutcomeUnknown, Rejected
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.mail.quarantine.copies.intactness import is_intact
 from raftcluster.mail.quarantine.upkeep import ID_DIGITS
 
@@ -103,9 +103,7 @@ def _show_message(found: dict[str, Any]) -> None:
     help="Release the message even without a quorum. Another host may then release it a second time.",
 )
 @upkeep.selection_options
-@click.option(
-    "--malware", is_flag=True, help="When releasing many messages, include those that a filter has marked as malware."
-)
+@click.option("--malware", is_flag=True, help="Include malware among many messages, and do not warn of a single one.")
 def release(
     id: str | None,
     number: tuple[str, ...],
@@ -120,7 +118,8 @@ def release(
 
     With ID and NUMBER, the command releases one message to one recipient. `show` lists the recipients' numbers. The
     message is handed over once, even if several people release it at the same time. To see whether it has arrived,
-    search Postfix's log for the queue id that the command prints.
+    search Postfix's log for the queue id that the command prints. If a filter has marked the message as malware, the
+    command releases it with a warning.
 
     Without NUMBER, the command releases the messages with the given ids, or the messages that match all options, after
     you confirm. Each message goes to all recipients that have not got it yet, or only to the one that --recipient
@@ -132,6 +131,8 @@ def release(
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
     if id is not None and len(number) == 1 and len(number[0]) < ID_DIGITS:
+        if not malware:
+            _warn_of_malware(id)
         _release_one(id, click.INT(number[0]), claim, again, alone)
     elif alone:
         raise click.UsageError("--alone is for one recipient of one message: give ID and NUMBER.")
@@ -139,6 +140,16 @@ def release(
         raise click.UsageError("--again and --claim are for one recipient of one message: give ID and NUMBER.")
     else:
         upkeep.release_many(ids, terms, malware, yes)
+
+
+def _warn_of_malware(id: str) -> None:
+    """Warn if a filter calls the message malware. A question would stop existing scripts that run at a terminal."""
+    try:
+        if not control().quarantine.is_malware(id):
+            return
+    except RaftclusterError:  # The node may be too old to know. Any other obstacle is for the release to report.
+        return
+    progress("warning: a filter has marked this message as malware")
 
 
 def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -> None:

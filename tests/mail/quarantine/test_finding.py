@@ -69,3 +69,13 @@ def test_a_node_without_the_quarantine_finds_subjects_and_says_what_it_could_not
         assert host.listed("--subject", "facture", "--recipient", "dora@example.org") == [ident]
         done = run(host.path, "quarantine", "list", "--sender", "billing@supplier.example")
     assert "not searched, because this host does not have them: 1." in done.stderr
+
+
+def test_the_release_of_one_message_warns_of_malware(host: Host) -> None:
+    infected = host.hold(INVOICE)
+    clean = host.hold(b"Subject: Lunch\r\n\r\nBody\r\n")
+    warned = run(host.path, "quarantine", "release", infected, "1")
+    assert "malware" in warned.stderr
+    assert "handed to Postfix" in warned.stdout
+    assert "malware" not in run(host.path, "quarantine", "release", infected, "1", "--again", "--malware").stderr
+    assert "malware" not in run(host.path, "quarantine", "release", clean, "1").stderr
