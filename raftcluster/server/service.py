@@ -88,6 +88,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
+        self._has_formed = False
         self._waiting = Waiting("asking the listed hosts")
 
     @abstractmethod
@@ -105,6 +106,9 @@ class CoreService(ABC, Generic[NodeT]):
                 _raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
+            probes = starting.enter_context(ExitStack())
+            if self._has_formed:  # `/live` has succeeded already, so silence would now count as a failure.
+                self._answer_probes(probes)
             vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
             self.node = self._open_node()
             starting.callback(self.node.close)
@@ -113,7 +117,7 @@ class CoreService(ABC, Generic[NodeT]):
                     trimmer = malloc.Trimmer()
                     trimmer.start()
                     starting.callback(trimmer.close)
-                self._start_servers(starting)
+                self._start_servers(starting, probes)
                 for extension in self.node.extensions:
                     starting.enter_context(extension.serving(self._wait_for_quorum))
             # An administrator may stop another member once this service has started, so this node must vote by then.
@@ -160,9 +164,9 @@ class CoreService(ABC, Generic[NodeT]):
         with ExitStack() as answering:
             self._answer_while_waiting(answering)
             report(self._waiting)
-            is_formed = host.form()
-        report(Waiting(""))
-        return is_formed
+            self._has_formed = host.form()
+        report(Waiting("", public="starting"))
+        return self._has_formed
 
     def stop(self) -> None:
         """End `wait`. This may be called in a signal handler."""
@@ -194,13 +198,17 @@ class CoreService(ABC, Generic[NodeT]):
             server = WaitingServer(path, lambda: self._waiting, group)
             answering.callback(server.close)
             server.start()
+        self._answer_probes(answering)
+
+    def _answer_probes(self, answering: ExitStack) -> None:
+        """Answer the probes in place of the node's web server, until `answering` is closed."""
         if self._web_address is not None:
             with _needing_web_extra():
                 from raftcluster.server.web.waiting import answering_probes
 
             answering.enter_context(answering_probes(self._web_address, lambda: self._waiting))
 
-    def _start_servers(self, starting: ExitStack) -> None:
+    def _start_servers(self, starting: ExitStack, probes: ExitStack) -> None:
         """Start the servers of the core; `starting` will close them. The control socket comes first, for `status`."""
 
         def start(server: CallServer | WebServer) -> None:
@@ -213,6 +221,7 @@ class CoreService(ABC, Generic[NodeT]):
             if group is not None:
                 start(GroupServer(self.node, self._path, right, group, self._status))
         if self._web_address is not None:
+            probes.close()  # This frees the port.
             web = self._make_web_server(self._web_address)
             start(web)
             self._web = web

@@ -392,7 +392,7 @@ def test_a_mark_that_cannot_be_written_is_a_warning_until_its_remedy_is_followed
         assert "mark" not in service.node.status()["alarms"]
 
 
-def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts) -> None:
+def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
 
     def get(path: str) -> tuple[int, str]:
@@ -413,10 +413,22 @@ def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts) -> No
     assert "CRITICAL - this host has no node yet, and is waiting for mx2" in health.stdout
     assert get("/live") == (200, "live: waiting for other hosts\n")
     assert get("/ready") == (503, "not ready: waiting for other hosts\n")
+    open_node = Service._open_node
+    while_opening = []
+
+    def open_and_probe(service: Service) -> object:
+        node = open_node(service)
+        if service is hosts.services[1]:
+            with suppress(OSError):
+                while_opening.extend([get("/live"), get("/ready")])
+        return node
+
+    monkeypatch.setattr(Service, "_open_node", open_and_probe)
     hosts.start(2)
     hosts.formed()
     eventually(lambda: hosts.services[1]._is_started)
     assert get("/live") == (200, "live\n")
+    assert while_opening == [(200, "live: starting\n"), (503, "not ready: starting\n")]
 
 
 def test_a_restored_host_keeps_its_name_and_an_unlisted_member_is_an_alarm(
