@@ -266,7 +266,7 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
 def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None, reason: str) -> None:
     """Make this node a new cluster after the loss of a majority.
 
-    Use this command only if a majority of the voters is lost for good. First stop the node on each surviving host, and
+    Use this command only if the quorum is lost for good. First stop the node on each surviving host, and
     compare what `recover --preview` prints there. Then recover one of them. The other survivors have to join the new
     cluster.
     """

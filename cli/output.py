@@ -191,7 +191,7 @@ def _value(name: str, value: Cell) -> Cell:
     """Times as dates, other values unchanged. Validity dates of certificates (`not_...`) are in seconds."""
     if isinstance(value, int | float):
         if name.endswith("_ms") or name in _TIMES:
-            return moment(value)
+            return moment(value) if value else None  # The time 0 stands for "never".
         if name.startswith("not_"):
             return moment(value * 1000)
     return value

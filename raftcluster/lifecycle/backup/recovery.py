@@ -254,7 +254,7 @@ def recover(
 ) -> Recovered:
     """Turn the stopped node in `path` into a new cluster of one node, after the former cluster has lost its quorum.
 
-    Use this only if a majority of the voters is lost for good, because otherwise there are two clusters afterwards. The
+    Use this only if the quorum is lost for good, because otherwise there are two clusters afterwards. The
     new cluster has the former one's name, but a new id and new certificates. Start the node afterwards, and invite the
     other hosts. After an error, either nothing has changed or calling again completes the recovery.
 
