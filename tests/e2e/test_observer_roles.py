@@ -46,6 +46,7 @@ def test_a_voter_that_is_demoted_while_down_returns_and_rejoins_as_an_observer(t
         eventually(lambda: len(first.mesh.links()) == 1, SECONDS, "the link is down")
         with pytest.raises(Rejected, match="of 2 voters only 1 are up"):
             first.members.set_role("mx2", "voter")
+        cluster.stop(0)  # While it answers, its last change may be one that the observer lacks, which stops a recovery.
         cluster.stop(2)
         assert not backup.preview(cluster.path(2)).voter
         backup.recover(cluster.path(2), confirm="test")
