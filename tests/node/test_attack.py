@@ -89,6 +89,25 @@ def test_a_listener_that_fails_stops_nothing(node: Node) -> None:
     assert node.failure is None
 
 
+def test_a_listener_reads_its_tables_while_the_node_is_being_closed(node: Node) -> None:
+    is_applying = threading.Event()
+    is_closing = threading.Event()
+    found = []
+
+    def listener(index: int) -> None:
+        is_applying.set()
+        is_closing.wait(30)
+        found.append(node.query("counter", lambda tables, _: tables.get("totals", b"a")))
+
+    node.on_apply("counter", listener)
+    node.submit("counter", "a", lambda value, error: None)
+    assert is_applying.wait(30)
+    node._runtime.stop(flush_seconds=0)
+    is_closing.set()
+    node.close()
+    assert found == [b"1"]
+
+
 def test_closing_on_the_tick_thread_is_refused(node: Node) -> None:
     told: list[BaseException] = []
     done = threading.Event()
