@@ -163,6 +163,20 @@ def test_a_node_that_stood_still_during_a_write_does_not_blame_its_disk(seed):
     assert world.run(4) == [f"+storage {NAMES[node]}"], "the write has not returned while the node ran"
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_hanging_disk_is_announced_although_its_node_keeps_standing_still(seed):
+    world = World(seed)
+    node = world.chance.choice("abc")
+    began = world.now
+    for _ in range(12):
+        world.up.remove(node)
+        world.run(world.chance.uniform(3.5, 5))
+        world.up.add(node)
+        world.faults[node] = {"disk_wait": world.now - began}
+        world.run(world.chance.uniform(0.5, 3))
+    assert f"the disk of {NAMES[node]} hangs" in world.text(node)
+
+
 def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():
     world = World()
     world.faults["a"] = {"disk_wait": 60.0}

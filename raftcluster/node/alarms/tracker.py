@@ -33,6 +33,8 @@ from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 ALARM_STALL_SECONDS: Final = 3.0
 """A longer gap between two samples means that this node has stood still."""
+ALARM_STALL_COUNTS_SECONDS: Final = 0.5
+"""A write that outlasts such a gap is taken to have waited this long in it, since the node has run at its end."""
 LATE_CHECKS_SHARE: Final = 0.1
 """This share of late checks raises an alarm. A change of the leader costs less."""
 
@@ -73,8 +75,8 @@ class AlarmTracker:
         self._me = me
         self._started = now
         self._now = now
-        self._running_since = now
-        """The node has not stood still since this time."""
+        self._longest_wait = 0.0
+        """The write that is under way can have waited for this long while the node was running."""
         self.ledger = AlarmLedger()
         self.ledger.merge(stored)
         self.alarms = self.ledger.raised()
@@ -207,11 +209,16 @@ class AlarmTracker:
 
         A process that is paused during a write cannot tell when the disk has answered.
         """
-        if self._now - before > ALARM_STALL_SECONDS:
-            self._running_since = self._now
+        gap = self._now - before
+        if gap > ALARM_STALL_SECONDS:
+            # The last sample has seen the write wait, if it began before the gap.
+            seen_before = max(0.0, sample.disk_wait - gap)
+            self._longest_wait = min(self._longest_wait, seen_before) + ALARM_STALL_COUNTS_SECONDS
+        else:
+            self._longest_wait += gap
         if ("storage", sample.name) in self.alarms:
             return sample
-        return replace(sample, disk_wait=min(sample.disk_wait, self._now - self._running_since))
+        return replace(sample, disk_wait=min(sample.disk_wait, self._longest_wait))
 
     def _note_links(self, sample: NodeSample, before: float) -> None:
         """Note the present links, and forget old links and messages. `before` is the time of the last step."""
