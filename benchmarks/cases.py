@@ -89,8 +89,8 @@ def _postfix() -> list[Case]:
     return [
         _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
         _long("serve", "**`serve`, as installed**", 64, Served),
-        _steady("serve", "`serve`", 64, AgedServed, Age(MILLION, expiring=2_000, warm_up=30)),
-        _steady("serve", "`serve`", 64, AgedServed, Age(11 * MILLION, expiring=2_000, warm_up=120)),
+        _steady("serve", "`serve`", 64, AgedServed, Age(MILLION, expiring=3_500, warm_up=30)),
+        _steady("serve", "`serve`", 64, AgedServed, Age(11 * MILLION, expiring=3_200, warm_up=120)),
         _long(
             "postgrey-1m", "postgrey with 1 million triplets", 64, partial(Postgrey, triplets=MILLION), stored=NO_DISK
         ),
@@ -104,8 +104,8 @@ def _batches() -> list[Case]:
     return [
         _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
         _long("many", "**`check_many`, no DNS or mail log**", 4096, many),
-        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(MILLION, expiring=10_000, warm_up=20)),
-        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(11 * MILLION, expiring=8_000, warm_up=60)),
+        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(MILLION, expiring=17_000, warm_up=20)),
+        _steady("many", "`check_many`", 4096, AgedEmbedded, Age(11 * MILLION, expiring=14_000, warm_up=60)),
         _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
     ]
 
