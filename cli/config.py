@@ -321,7 +321,12 @@ def applied() -> None:
 
     If a program could not apply a newer revision of the configuration, the command shows why.
     """
-    output.result(control().config.reports(), output.records("node", "revision", "time", "problem"))
+    client = control()
+    output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
+    # A node's row is about its own process. The errors of its workers are only in its alarm.
+    for alarm in client.status().get("cluster_alarms", ()):
+        if alarm["code"] == "config" and not output.is_json():
+            click.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)
 
 
 @config.command()

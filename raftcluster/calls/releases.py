@@ -54,7 +54,7 @@ RELEASES: Final = (
     Additions(
         "0.4",
         minor=3,
-        calls=["greylist.records.forgetting", "members.confirm_clock"],
+        calls=["config.problem", "greylist.records.forgetting", "members.confirm_clock"],
         arguments={
             "backup": ["progress"],  # The client calls this function itself, and never sends it.
             "greylist.records.show": ["look_at"],

@@ -51,6 +51,7 @@ from raftcluster.config.rules import (
 )
 from raftcluster.config.typed_settings import TypedSettings, check_schemas, read_values, register_schema
 from raftcluster.config.uploads import upload_large
+from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count
@@ -94,6 +95,7 @@ class Config:
         self._typed = TypedSettings(partial(register_schema, host), partial(read_values, host))
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host), confirm)
+        self.worker_problems = WorkerProblems()  # The call `config.problem` fills this.
         self.local = LocalConfig(local)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
@@ -316,9 +318,11 @@ class Config:
     def troubles(self) -> dict[str, str]:
         """Return this node's alarm about a function of `apply` that fails, as a text by its code.
 
-        It is usually empty.
+        The functions of the node's workers count, too. The result is usually empty.
         """
-        return self._reconciler.troubles()
+        problems = "; ".join(self._reconciler.problems() + self.worker_problems.texts(time.monotonic()))
+        remedy = "correct the value or fix the cause; the node tries again by itself"
+        return {"config": f"the configuration is not applied: {problems} ({remedy})"} if problems else {}
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         """Return the latest changes of the configuration, newest first.

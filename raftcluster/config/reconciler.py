@@ -34,6 +34,7 @@ Apply = Callable[[Mapping[str, Value], int], None]
 """Receives the values by key, and the revision."""
 RETRY_SECONDS: Final = 0.5
 RETRY_MOST_SECONDS: Final = 60.0
+PROBLEM_LENGTH: Final = 500
 
 
 Versions = Mapping[str, int]
@@ -97,7 +98,8 @@ class _Target:
                 self._apply(values, revision)
         except Exception as error:  # noqa: BLE001 - the embedding program's error is reported to the cluster
             text = f"{self._prefix}: {type(error).__name__}: {error}"
-            self.problem = text.encode("utf-8", "backslashreplace").decode()[:500]  # a file's name may be no valid text
+            # The name of a file may be no valid text.
+            self.problem = text.encode("utf-8", "backslashreplace").decode()[:PROBLEM_LENGTH]
             log.warning("revision %d of the configuration is not applied: %s", revision, self.problem)
         else:
             self._applied = versions
@@ -134,12 +136,9 @@ class ConfigReconciler(Background):
             self._targets.append(_Target(prefix, apply, lifetime or math.inf, needs_quorum))
         self._wake.set()
 
-    def troubles(self) -> dict[str, str]:
-        """Alarms by code."""
-        problems = "; ".join(each.problem for each in list(self._targets) if each.problem)
-        remedy = "correct the value or fix the cause; the node tries again by itself"
-        text = f"the configuration is not applied: {problems} ({remedy})"
-        return {"config": text} if problems else {}
+    def problems(self) -> list[str]:
+        """Return the errors of the functions whose last call has failed."""
+        return [each.problem for each in list(self._targets) if each.problem]
 
     def _step(self) -> float:
         if not self._has_waited_for_quorum:

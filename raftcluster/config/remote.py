@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -35,10 +36,16 @@ def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
     return Items([(versions, revision), *values.items()])
 
 
+def _problem(node: Any, *, worker: str, problem: str) -> None:
+    """Take the error of a function that a worker gave to `apply`. An empty `problem` says that it works again."""
+    node.config.worker_problems.note(time.monotonic(), str(worker), str(problem))
+
+
 # These serve the methods of `worker.WorkerConfig`.
 CALLS.add(Call("config.schema", api=Config.register, run=register_schema))
 CALLS.add(Call("config.values", api=Config.load, run=read_values))
 CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
+CALLS.add(Call("config.problem", api=_problem, run=_problem))
 
 
 _OWNERS_KEYS: Final = ("local/raftcluster/", "local/maillog/")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
 from raftcluster.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
@@ -43,8 +45,8 @@ class WorkerConfig(RemoteConfig):
     def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
         """Have a function called with the values below a prefix, as `Config.apply` does.
 
-        It runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged here. They are not
-        in `reports`, which has one row for each node.
+        It runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged here, and raise
+        the node's alarm `config`.
         """
         check_prefix(prefix)
         self._client.connection()  # A closed worker is refused now, not on that thread.
@@ -81,6 +83,23 @@ class _PollingReconciler(ConfigReconciler):
         super().__init__("worker", self._read_remotely, lambda revision, problem: None, confirm)
         self._client = client
         self._revision: int | None = None
+        self._id = secrets.token_hex(8)
+        self._may_have_alarm = False
+        """This is true from an error until the node has learned of its end."""
+
+    def _reconcile(self) -> bool:
+        is_applied = super()._reconcile()
+        self._send_problem("; ".join(self.problems()))
+        return is_applied and not self._may_have_alarm
+
+    def _send_problem(self, problem: str) -> None:
+        if not problem and not self._may_have_alarm:
+            return
+        self._may_have_alarm = True
+        with suppress(RaftclusterError):  # The node is down, so the next step tries again.
+            with suppress(NodeTooOld):
+                self._client.call("config.problem", worker=self._id, problem=problem)
+            self._may_have_alarm = bool(problem)
 
     def _read_remotely(self, prefix: str, known: Versions | None) -> PrefixValues:
         (versions, revision), *values = self._client.stream("config.changed", prefix=prefix, known=known)

@@ -16,6 +16,8 @@ import pytest
 from raftcluster import Worker, WorkerServer
 from raftcluster.config import worker as worker_config
 from raftcluster.config.rules import InvalidValue
+from raftcluster.config.worker_problems import KEPT_SECONDS, KEPT_WORKERS, WorkerProblems
+from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -117,3 +119,29 @@ def test_values_are_applied_again_after_an_error_and_a_restart(
         restarted.close()
     worker.close()
     assert "raftcluster-config-worker" not in [each.name for each in threading.enumerate()]
+
+
+def test_the_node_has_an_alarm_while_any_worker_cannot_apply(node, server, worker):
+    def apply(values, revision):
+        int(values["scores/tag"])
+
+    node.config.set("scores/tag", "five")
+    worker.config.apply("scores/", apply)
+    assert "in a worker, scores/: ValueError" in eventually(node.config.troubles)["config"]
+    with Worker(server.path, timeout=60) as other:
+        is_applied = threading.Event()
+        other.config.apply("scores/", lambda values, revision: is_applied.set())
+        assert is_applied.wait(60)
+    assert node.config.troubles()
+
+    node.config.set("scores/tag", "5")
+    eventually(lambda: not node.config.troubles())
+
+
+def test_the_errors_of_dead_workers_are_bounded_and_forgotten():
+    problems = WorkerProblems()
+    for number in range(2 * KEPT_WORKERS):
+        problems.note(0, f"dead {number}", f"error {number}")
+    assert len(problems.texts(0)) == KEPT_WORKERS
+    problems.note(1, "living", "error")
+    assert problems.texts(KEPT_SECONDS) == ["in a worker, error"]

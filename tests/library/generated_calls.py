@@ -37,7 +37,9 @@ REACHED_THROUGH = {
 """Programs make these calls through other methods."""
 LEFT_OUT = {
     "status": "It describes the process and the moment.",
-    **dict.fromkeys(["config.schema", "config.values", "config.changed"], "It takes a type or a function."),
+    **dict.fromkeys(
+        ["config.schema", "config.values", "config.changed", "config.problem"], "It takes a type or a function."
+    ),
     **dict.fromkeys(
         ["changes.watch", "config.watch", "leaders.watch", "notifications.follow", "objects.watch"], "It never ends."
     ),
