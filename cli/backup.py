@@ -288,6 +288,7 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
         role = " --observer" if name in done.observers else ""
         others.append(f"{name} has to join again: raftcluster invite {name}{role}, then there {rejoin}")
     if others:
+        others.append(f"a host that has lost its data directory runs raftcluster join ADDRESS{as_typed(app)} instead")
         others.append(
             f"keep {', '.join(done.removed)} from starting until then: "
             f"hosts that cannot reach {done.node} may continue the old cluster, and what they accept there is lost"

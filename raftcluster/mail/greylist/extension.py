@@ -31,7 +31,7 @@ TRAINING: Final = (
 )
 GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
 """This command lets each host greylist while the other one is down."""
-STRANGERS_PASS: Final = f"if one of the two hosts fails, the other lets every stranger pass ({GREYLIST_ALONE})"
+NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """The counters of these begin at 0, since a rate misses the first count of a new series."""
 
@@ -107,7 +107,7 @@ class GreylistExtension(Extension, Rewindable):
         warnings = current.settings.warnings()
         is_chosen = "on_unavailable" in current.changes or not current.settings.replicate
         if not is_chosen and [each.role for each in self._node.members.list()].count("voter") == 2:
-            warnings.append(STRANGERS_PASS)
+            warnings.append(NEW_SENDERS_PASS)
         return warnings
 
     def alarms(self) -> Mapping[str, str]:

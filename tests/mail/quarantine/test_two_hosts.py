@@ -11,7 +11,7 @@ import pytest
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host
-from raftcluster.mail.greylist.extension import STRANGERS_PASS
+from raftcluster.mail.greylist.extension import NEW_SENDERS_PASS
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
 from raftcluster.mail.quarantine.remote import CALLS
@@ -71,12 +71,12 @@ def test_two_formed_hosts_greylist_alone_and_say_what_they_can_do(
     assert node.greylist.settings().on_unavailable == "local"
     assert sum("two hosts: if one host fails" in each.getMessage() for each in caplog.get_records("setup")) == 2
     assert "if one host fails, the other" in run(hosts.folder / "mx1", "status").stdout
-    assert STRANGERS_PASS not in node.status()["warnings"]
+    assert NEW_SENDERS_PASS not in node.status()["warnings"]
 
     node.greylist.configure({"on_unavailable": None})
-    eventually(lambda: STRANGERS_PASS in node.status()["warnings"], what="the status names the setting")
+    eventually(lambda: NEW_SENDERS_PASS in node.status()["warnings"], what="the status names the setting")
     node.greylist.configure({"on_unavailable": "pass"})
-    eventually(lambda: STRANGERS_PASS not in node.status()["warnings"], what="an operator's choice is accepted")
+    eventually(lambda: NEW_SENDERS_PASS not in node.status()["warnings"], what="an operator's choice is accepted")
 
     hosts.fail("mx1")
     hosts.start("mx1")

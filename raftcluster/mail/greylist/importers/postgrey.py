@@ -47,7 +47,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
         found.scheme = KeyScheme("postgrey-privacy", *widths)
         found.notes.append(
             "postgrey --privacy has only hashes: their mail is recognised, but they cannot be listed. "
-            "Clients that were not exempt yet count their passes anew."
+            "Clients that were not exempt yet count their passes from zero."
         )
     elif any(sender.startswith((b"#@", b"srs0", b"srs1")) for _, sender, _, _ in found.triplets):
         found.scheme = KeyScheme("postgrey", *widths)
