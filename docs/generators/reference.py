@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from docs.generators import cli_page, events_page, exit_codes_page, logs_page, python_page, settings_page
+from docs.generators import cli_page, events_page, exit_codes_page, logs_page, python_page, settings_page, unit_file
 from raftcluster.cli.main import main
 
 
 def committed_pages() -> dict[Path, str]:
-    """Return the text of each short page."""
-    return {module.PAGE: module.page() for module in (events_page, exit_codes_page, logs_page, settings_page)}
+    """Return the text of each short page, and of the unit that the page on installing names."""
+    pages = {module.PAGE: module.page() for module in (events_page, exit_codes_page, logs_page, settings_page)}
+    return pages | {unit_file.FILE: unit_file.text()}
 
 
 def built_pages() -> dict[Path, str]:

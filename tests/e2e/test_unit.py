@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from docs.generators import unit_file
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.paths import DIRECTORY, MARKS, OPTIONS
 from tests.e2e.installed import unit_property
@@ -116,3 +117,21 @@ def test_a_host_with_a_roster_starts_after_its_data_directory_was_moved_away(mac
     machine.said("sh", "-c", "head -c 32 /dev/urandom | base64 | install -o raftcluster -m 600 /dev/stdin /etc/secret")
     machine.said("systemctl", "start", "--no-block", "raftcluster")
     eventually(lambda: machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0)
+
+
+def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: Path, artefact: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs/cluster/install.md").read_text()
+    section = page[page.index("## pip") : page.index("## The service")]
+    commands = "\n".join(line.removeprefix("mx1# ") for line in section.splitlines() if line.startswith("mx1# "))
+    # The host reaches no package index, so it installs wheels in place of the source.
+    commands = commands.replace("'/usr/src/raftcluster[", f"--no-index --find-links {artefact}/wheels 'raftcluster[")
+    with bare(tmp_path, 1, 1, systemd=1) as site:
+        (host,) = site.machines
+        host.write("/etc/resolv.conf", "")
+        host.write("/usr/src/raftcluster/examples/raftcluster.service", unit_file.FILE.read_text())
+        host.said("sh", "-ec", commands, timeout=240)
+        host.said("raftcluster", "init", "--name", "mail", "--node", "mx1.test")
+        host.said("systemctl", "start", "raftcluster")
+        eventually(lambda: host.run("raftcluster", "health").returncode == 0)
+        assert host.said("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
+        assert "raftcluster_" in host.said("nft", "list", "tables")
