@@ -21,7 +21,7 @@ _SECTIONS = {
     "Common options": "--policy --web --alarm-command --app",
     "Mail": "--files --quarantine --release --quarantine-size --deadline --nameserver",
     "Access for other users and programs": "--workers --workers-group --read-group --change-group",
-    "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-firewall --no-mail",
+    "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-mail",
 }
 """The help shows these options under these headings, and all others after them."""
 _DETAILS = """\
@@ -130,7 +130,8 @@ class _Serve(click.Command):
     "volume than the data directory.",
     show_default="beside the data directory",
 )
-@click.option("--no-firewall", is_flag=True, help="With --peers: leave the port of a new node open to all hosts.")
+@click.option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
+@click.option("--firewall", is_flag=True, help="Undo --no-firewall, and admit only members to the node's port.")
 @click.option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
 @click.option(
     "--listen", type=Address(), help="Change the address to listen on for other nodes. The node remembers it."
@@ -171,6 +172,8 @@ def serve(
     nameservers: tuple[str, ...],
     log_level: str,
     no_mail: bool,
+    firewall: bool,
+    no_firewall: bool,
     **settings: Any,
 ) -> None:
     """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
@@ -178,6 +181,8 @@ def serve(
     Most hosts need no option. Each option has an environment variable, which the systemd service reads from
     /etc/default/raftcluster.
     """
+    if firewall and no_firewall:
+        raise click.UsageError("give --firewall (RAFTCLUSTER_FIREWALL) or --no-firewall (RAFTCLUSTER_NO_FIREWALL)")
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)
     logging.basicConfig(
@@ -189,7 +194,7 @@ def serve(
     log = logging.getLogger("raftcluster.service")
     settings |= load_app(app)
     _report_misspelt_variables(settings, log)
-    settings["roster"] = _roster(settings, listen, mail=not no_mail)
+    settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=not no_firewall)
     if no_mail and settings["roster"] is None:
         raftcluster.existing_node(data_directory(), mail=False)  # The option cannot take mail out of a cluster.
     address = None if policy == "none" else policy
@@ -203,6 +208,8 @@ def serve(
         return
     if listen or advertise:
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
+    if firewall or no_firewall:
+        raftcluster.set_firewall(data_directory(), firewall, progress=log.warning)
     with service:
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
@@ -221,12 +228,13 @@ def _report_misspelt_variables(settings: dict[str, Any], log: logging.Logger) ->
             log.warning("%s", finding)
 
 
-def _roster(settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool) -> raftcluster.Roster | None:
+def _roster(
+    settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool, firewall: bool
+) -> raftcluster.Roster | None:
     """Take the options of forming out of `settings`."""
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
     observers = settings.pop("observers") or ()
     node = settings.pop("node")
-    firewall = not settings.pop("no_firewall")
     missing = [f"--{name.replace('_', '-')} (RAFTCLUSTER_{name.upper()})" for name in given if not given[name]]
     if len(missing) == len(given) and not observers:
         return None

@@ -48,6 +48,7 @@ from raftcluster.status import ClusterOverview as ClusterOverview, NodeStatus as
 
 if typing.TYPE_CHECKING:
     from raftcluster.config.api import Config as Config
+    from raftcluster.config.rules import RevisionMismatch as RevisionMismatch
     from raftcluster.leases.api import Leases as Leases
     from raftcluster.leases.holder import Lease as Lease
     from raftcluster.notifications.api import Notifications as Notifications
@@ -103,12 +104,14 @@ if typing.TYPE_CHECKING:
         verify_certificates as verify_certificates,
     )
     from raftcluster.lifecycle.destruction import bury as bury
+    from raftcluster.lifecycle.firewall_choice import set_firewall as set_firewall
     from raftcluster.lifecycle.forming.roster import Roster as Roster
     from raftcluster.lifecycle.scrub import verify_config as verify_config
     from raftcluster.mail.greylist.machine.check import Mail as Mail
     from raftcluster.leases.machine import LeaseHeld as LeaseHeld, LeaseLost as LeaseLost
     from raftcluster.notifications.machine import Notification as Notification
     from raftcluster.mail.quarantine.envelope import Envelope as Envelope
+    from raftcluster.mail.quarantine.machine import UnknownMessage as UnknownMessage
     from raftcluster.membership.address_change import readdress as readdress
     from raftcluster.membership.joining.join import import_bundle as import_bundle, write_bundle as write_bundle
     from raftcluster.native import EXTENSION_STATE as EXTENSION_STATE
@@ -150,9 +153,11 @@ _HOMES: typing.Final = {
     "raftcluster.assembly.if_needed": "has_settings has_value listed_patterns missing_patterns",
     "raftcluster.lifecycle.bootstrap": "existing_node init verify_certificates",
     "raftcluster.lifecycle.destruction": "bury",
+    "raftcluster.lifecycle.firewall_choice": "set_firewall",
     "raftcluster.lifecycle.forming.roster": "Roster",
     "raftcluster.lifecycle.scrub": "verify_config",
     "raftcluster.config.api": "Config",
+    "raftcluster.config.rules": "RevisionMismatch",
     "raftcluster.mail.greylist.api": "Greylist",
     "raftcluster.mail.greylist.importers.move": "move_in",
     "raftcluster.mail.greylist.lists.pitfalls": "list_warning",
@@ -169,6 +174,7 @@ _HOMES: typing.Final = {
     "raftcluster.mail.quarantine.api": "Quarantine",
     "raftcluster.mail.quarantine.delivery": "SmtpDelivery",
     "raftcluster.mail.quarantine.envelope": "Envelope",
+    "raftcluster.mail.quarantine.machine": "UnknownMessage",
     "raftcluster.membership.address_change": "readdress",
     "raftcluster.membership.joining.join": "import_bundle write_bundle",
     "raftcluster.mail.maillog.cluster_logs": "read_logs",

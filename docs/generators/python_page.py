@@ -134,7 +134,7 @@ AREAS = (
         title="Configuration, leases and notifications",
         purpose="Use these names to share settings, to hold leases and to notify other nodes.",
         guide="[the guide to configuration](../../python/configuration.md)",
-        names="Config Leases Lease LeaseHeld LeaseLost Notifications Notification",
+        names="Config RevisionMismatch Leases Lease LeaseHeld LeaseLost Notifications Notification",
     ),
     Area(
         page="greylisting",
@@ -151,7 +151,7 @@ AREAS = (
         title="Quarantine",
         purpose="Use these names to hold, find and release mail.",
         guide="[the guide to the quarantine](../../mail/quarantine.md)",
-        names="Quarantine Envelope SmtpDelivery",
+        names="Quarantine Envelope SmtpDelivery UnknownMessage",
     ),
     Area(
         page="postfix",
@@ -183,7 +183,8 @@ AREAS = (
         purpose="Use these names to add and remove members, and to manage their certificates.",
         guide="[the guide to members](../../cluster/members.md)",
         names="""
-            node.members node.tokens node.certs rejoin readdress bury request_certificate write_bundle import_bundle
+            node.members node.tokens node.certs rejoin readdress set_firewall bury
+            request_certificate write_bundle import_bundle
             verify_certificates
         """,
     ),

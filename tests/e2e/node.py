@@ -73,10 +73,10 @@ class RaftNode:
         command = self.words("serve", "--deadline", self._deadline, *options)
         self._child = self._hosts.start(self._number, f"raftcluster {self.name}", command, self._log)
 
-    def serve(self) -> str:
+    def serve(self, *options: str) -> str:
         """Start it; returns when it has a leader, with the line that it prints for Postfix's main.cf."""
         earlier = len(self._postfix_lines())
-        self.launch()
+        self.launch(*options)
         eventually(self._ready, READY_SECONDS, f"{self.name} has a leader")
         return eventually(lambda: self._postfix_lines()[earlier:], READY_SECONDS, f"{self.name} serves Postfix")[0]
 

@@ -115,6 +115,18 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
         node.stop()
 
 
+def test_the_table_of_an_existing_node_is_turned_off_and_on_again(four: Hosts, tmp_path: Path) -> None:
+    node = RaftNode(four, 1, tmp_path)
+    node.init()
+    starts = [([], False), (["--no-firewall"], True), ([], True), (["--firewall"], False), ([], False)]
+    for options, is_open in starts:
+        node.serve(*options)
+        assert connects(four, STRANGER, 1) == is_open, options
+        assert ("firewall" in node.asked("status")) != is_open, options
+        node.stop()
+    assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
+
+
 def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
     first.said("init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address)
