@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
@@ -14,7 +12,6 @@ from tests.simulation.mutation import PROFILES, SCHEDULES, SEEDS, STOP_SEEDS
 from tests.simulation.profiles import options_of
 from tests.simulation.resident import DATE_CHECKS
 from tests.simulation.simulation import Simulation, simulate
-from tests.support import checkout
 
 RENEWALS = {
     "expired": (3, 150.0, "is expired"),
@@ -47,17 +44,3 @@ def test_a_planned_stop_goes_wrong_without_the_rule(rule: str) -> None:
     assert failing is not None
     print(f"./run simulate --profile stops --seed {failing} --without {rule}")
     assert simulate("stops", failing).violations == []
-
-
-def test_the_mutation_score_is_all_of_all() -> None:
-    ran = subprocess.run(
-        [sys.executable, "-m", "tests.simulation", "--mutation"],
-        cwd=checkout.ROOT,
-        check=False,
-        capture_output=True,
-        text=True,
-    )
-    print(ran.stdout)
-    lines = ran.stdout.splitlines()
-    assert [line.split()[0] for line in lines[:-1]] == list(GUARDS)
-    assert lines[-1] == f"killed {len(GUARDS)} of {len(GUARDS)}" and ran.returncode == 0

@@ -20,7 +20,7 @@ from tests.support.checkout import ROOT
 from tests.versions.pythons import PYTHONS, lacking, passes_on
 
 TESTS = {
-    "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/test_seeds",
+    "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/mutation_score simulation/test_seeds",
     "dnspython": "hosts/discovery/test_dns_records",
     "spftrace": "mail/greylist/test_dns",
     "click": "cli/test_common cli/test_commands",

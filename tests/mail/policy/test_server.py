@@ -474,7 +474,7 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
         place = {mail.sender: at for at, mail in enumerate(mails)}
         callback([place["c"], place["a"]], [Verdict("defer", "new", text="for c"), Rejected("invalid")])
         assert (clients["c"].answer(), clients["a"].answer()) == ("DEFER_IF_PERMIT 4.2.0 for c", "DUNNO")
-        server._deadline = 0.01
+        server._patience = 0.01
         assert clients["b"].answer() == "DUNNO"
     assert logged == ["c", "a", "b"]
     assert (server.stats()["requests"], server.stats()["overdue"], sum(server.durations)) == (4, 1, 3)

@@ -1,0 +1,21 @@
+"""Something fails without each guard. `./run versions` runs this with each engine, and CI runs the same command."""
+
+import subprocess
+import sys
+
+from raftcluster.consensus.guard import GUARDS
+from tests.support import checkout
+
+
+def test_the_mutation_score_is_all_of_all() -> None:
+    ran = subprocess.run(
+        [sys.executable, "-m", "tests.simulation", "--mutation"],
+        cwd=checkout.ROOT,
+        check=False,
+        capture_output=True,
+        text=True,
+    )
+    print(ran.stdout)
+    lines = ran.stdout.splitlines()
+    assert [line.split()[0] for line in lines[:-1]] == list(GUARDS)
+    assert lines[-1] == f"killed {len(GUARDS)} of {len(GUARDS)}" and ran.returncode == 0
