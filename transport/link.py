@@ -138,9 +138,18 @@ class Link:
             raise TimeoutError(f"a frame was not complete within {limits.FRAME_SECONDS} s")
         self._decoder.trim()
         if now - self._pinged_at >= limits.PING_SECONDS:
-            self._pinged_at = now
-            self._distance = sockets.least_round_trip(self._socket)
-            self.send(frames.encode([PING, time.monotonic()]))
+            self._ping(now)
+
+    def probe(self, since: float) -> bool:
+        """Return True if the peer has answered a ping that was sent since that time. Send one if none was sent."""
+        if self._pinged_at < since:
+            self._ping(since)
+        return self.confirmed >= since
+
+    def _ping(self, now: float) -> None:
+        self._pinged_at = now
+        self._distance = sockets.least_round_trip(self._socket)
+        self.send(frames.encode([PING, time.monotonic()]))
 
     def ask_relink(self) -> None:
         """Ask the peer, which dialled, for a new link."""

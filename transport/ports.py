@@ -146,7 +146,7 @@ class MessageStream(Protocol):
 class Links(Protocol):
     """Keeps one ordered link to each peer. The package's docstring states the guarantees.
 
-    Only the tick thread may call `poll`, `send`, `flush` and `drop`. Any thread may call the other methods.
+    Only the tick thread may call `poll`, `send`, `flush`, `probe` and `drop`. Any thread may call the other methods.
     """
 
     @property
@@ -193,6 +193,13 @@ class Links(Protocol):
         """Write queued messages, wait up to `timeout` seconds for events, and return them in order.
 
         Raises `Excluded` once a member has refused this node, which has no link, as a copy of a running one.
+        """
+
+    def probe(self, since: float) -> list[str]:
+        """Ping the linked peers, and return those that have not answered yet.
+
+        `since` is a past time of `time.monotonic`. Any ping that was sent since then counts, so a repeated call sends
+        no further one.
         """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:

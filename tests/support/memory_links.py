@@ -189,6 +189,9 @@ class MemoryMesh:
         end.queued += len(frame)
         return True
 
+    def probe(self, since: float) -> list[str]:
+        return []  # These links have no pings.
+
     def flush(self) -> None:
         """Let the network carry what is queued."""
         for end in self.ends.values():

@@ -80,6 +80,7 @@ class GreylistExtension(Extension, Rewindable):
             on_decided_many=self._on_decided_many,
             call_soon=host.call_soon,
             has_cluster_time=host.has_cluster_time,
+            wait_for_peers=host.wait_for_peers,
         )
         self._parts.callback(self.greylist.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)

@@ -39,6 +39,8 @@ PAGE_BYTES: Final = 1 * limits.MIB
 """A page is full when its packed records have reached this size."""
 SWEEPS_AT_ONCE: Final = 8
 """This many sweeps share the cost of a log entry, and hold up checks for some milliseconds each."""
+SWEEP_AHEAD_SECONDS: Final = 0.05
+"""`forget` sweeps for this long before it waits for the slowest member, whose checks queue behind the sweeps."""
 SWEEP_SECONDS: Final = 60.0
 """The default deadline of `forget`. A million records take some seconds."""
 
@@ -49,9 +51,15 @@ class Records:
     A record is what the greylist remembers about one triplet. Every method may be called from any thread, and waits.
     """
 
-    def __init__(self, host: Host, enable_feature: Callable[[str], None] = lambda name: None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        enable_feature: Callable[[str], None] = lambda name: None,
+        wait_for_peers: Callable[[], None] = lambda: None,
+    ) -> None:
         self._host = host
         self._enable_feature = enable_feature
+        self._wait_for_peers = wait_for_peers
 
     def show(
         self,
@@ -196,6 +204,7 @@ class Records:
     ) -> Iterator[dict[str, Value]]:
         selections = {str(each): each for each in map(self._selected, _spellings(named))}
         keys = [self._begin_to_forget(each, author, reason, deadline) for each in selections.values()]
+        waited_at = time.monotonic()
         while True:
             found = self._host.query(NAME, lambda tables, _: [read_tombstone(tables, key) for key in keys])
             stones = [each for each in found if each is not None]
@@ -208,6 +217,9 @@ class Records:
                 for _ in range(SWEEPS_AT_ONCE - 1):
                     self._host.submit(NAME, ["sweep"], lambda result, error: None)
                 self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
+            if time.monotonic() - waited_at >= SWEEP_AHEAD_SECONDS:
+                self._wait_for_peers()
+                waited_at = time.monotonic()
 
     def _begin_to_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:
         """Return the key of the selection's tombstone."""

@@ -1,0 +1,42 @@
+"""Every member does the work of `forget`, so the slowest one sets its pace."""
+
+import time
+
+import pytest
+
+from raftcluster import Mail
+from raftcluster.mail.greylist import records_api
+from raftcluster.mail.greylist.machine import tombstones
+from tests.support.clusters import Cluster
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+RECORDS = 500
+STEPS_UNDER_WAY = 15
+
+
+@pytest.mark.parametrize("at_leader", [True, False])
+def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypatch, at_leader):
+    monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
+    monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
+    monkeypatch.setattr(records_api, "SWEEP_AHEAD_SECONDS", 0)
+    with Cluster(tmp_path, 3) as cluster:
+        leader = cluster.nodes[cluster.leader()]
+        follower, slow = (each for each in cluster.nodes.values() if each is not leader)
+        asked = leader if at_leader else follower
+        mails = [Mail(client="192.0.2.7", sender=f"a@{n}.example", recipient="b@example.org") for n in range(RECORDS)]
+        slow.greylist.check_many(mails)
+        reached_by_slow = [0]
+
+        def read_from_a_slow_disk(index):
+            time.sleep(0.03)
+            reached_by_slow.append(index)
+
+        slow.on_apply("greylist", read_from_a_slow_disk)
+        steps = []
+        for step in asked.greylist.records.forgetting(recipient="b@example.org"):
+            forgotten = step["forgotten"]
+            steps.append(asked.status()["applied_index"])
+            assert sum(index > reached_by_slow[-1] for index in steps) <= STEPS_UNDER_WAY
+        assert forgotten == RECORDS
+        assert len(steps) > STEPS_UNDER_WAY
