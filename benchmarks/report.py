@@ -17,6 +17,8 @@ PLOT: Final = "plots/throughput.png"
 SAMPLES: Final = Path("benchmarks/samples.json")
 BEGIN: Final = "<!-- `./run bench --write` replaces what follows. -->\n"
 END: Final = "<!-- End of the measured part. -->\n"
+STALLED_FACTOR: Final = 3
+"""A round that is this much slower than another has stalled. A machine does not drift as far."""
 
 _HEAD: Final = (
     "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | ratio |\n"
@@ -158,6 +160,9 @@ def objections(results: Results) -> list[str]:
         found.append(f"the run lacks {', '.join(missing)}")
     if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
         found.append(f"--seconds has shortened {', '.join(brief)}")
+    rates = {name: row.values("rate") for name, row in rows.items() if row.figure == "rate"}
+    if stalled := [name for name, each in rates.items() if max(each) >= STALLED_FACTOR * min(each)]:
+        found.append(f"a round of {', '.join(stalled)} has stalled")
     return found
 
 

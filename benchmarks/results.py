@@ -44,9 +44,8 @@ class Row:
         return statistics.median([figure(sample) for sample in self.samples if sample.checks] or [math.nan])
 
     def ratios(self, rival: Row, figure: str) -> list[float]:
-        """One for each round of the rival that had answers. A single sample is compared with all those rounds."""
-        own = self.values(figure)
-        pairs = zip(own * len(rival.samples) if len(own) == 1 else own, rival.values(figure), strict=False)
+        """Return one ratio for each round in which both were measured, and the rival had answers."""
+        pairs = zip(self.values(figure), rival.values(figure), strict=False)
         return [ours / theirs for ours, theirs in pairs if 0 < theirs < math.inf] or [math.nan]
 
     @property

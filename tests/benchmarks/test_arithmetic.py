@@ -140,6 +140,16 @@ def test_a_run_that_is_partial_or_short_or_lacks_the_extension_is_not_published(
     assert report.objections(results) == ["serve: outdated", "the run lacks etcd", "--seconds has shortened many"]
 
 
+def test_a_run_in_which_a_rival_has_stalled_is_not_published() -> None:
+    results = whole_run()
+    results.rows["valkey"].samples = [sample(8000), sample(1700)]
+    assert report.objections(results) == ["a round of valkey has stalled"]
+
+
+def test_a_case_that_runs_once_is_compared_within_its_round() -> None:
+    assert row(sample(50)).ratios(row(sample(100), sample(50), sample(50)), "rate") == [0.5]
+
+
 def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the_page(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
