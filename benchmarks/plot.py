@@ -19,7 +19,10 @@ OURS: Final = ("serve", "submit", "many", "counter", "dict")
 
 def draw(results: Results, file: Path) -> None:
     """Save the plot of a run that has all published cases."""
-    panels = [{case.name: results.rows[case.name] for case in cases.groups()[group]} for group in GROUPS]
+    panels = [
+        {case.name: results.rows[case.name] for case in cases.groups()[group] if case.name in results.rows}
+        for group in GROUPS
+    ]
     figure = Figure(figsize=(10, 10), layout="constrained")
     all_axes = figure.subplots(len(panels), height_ratios=[len(rows) for rows in panels])
     for axes, group, rows in zip(all_axes, GROUPS, panels, strict=True):
