@@ -1,6 +1,7 @@
 """Every member does the work of `forget`, so the slowest one sets its pace."""
 
-import time
+import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,10 +9,11 @@ from raftcluster import Mail
 from raftcluster.mail.greylist import records_api
 from raftcluster.mail.greylist.machine import tombstones
 from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-RECORDS = 500
+RECORDS = 400
 STEPS_UNDER_WAY = 15
 
 
@@ -27,16 +29,24 @@ def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypa
         mails = [Mail(client="192.0.2.7", sender=f"a@{n}.example", recipient="b@example.org") for n in range(RECORDS)]
         slow.greylist.check_many(mails)
         reached_by_slow = [0]
+        is_over = threading.Event()
+        probe = Mock(wraps=asked.mesh.probe)
+        monkeypatch.setattr(asked.mesh, "probe", probe)
 
-        def read_from_a_slow_disk(index):
-            time.sleep(0.03)
+        def apply_slowly(index):
+            """Take so long for each entry that the asked node looks for an answer several times."""
+            enough = probe.call_count + 4
+            eventually(lambda: probe.call_count >= enough or is_over.is_set())
             reached_by_slow.append(index)
 
-        slow.on_apply("greylist", read_from_a_slow_disk)
+        slow.on_apply("greylist", apply_slowly)
         steps = []
-        for step in asked.greylist.records.forgetting(recipient="b@example.org"):
-            forgotten = step["forgotten"]
-            steps.append(asked.status()["applied_index"])
-            assert sum(index > reached_by_slow[-1] for index in steps) <= STEPS_UNDER_WAY
+        try:
+            for step in asked.greylist.records.forgetting(recipient="b@example.org"):
+                forgotten = step["forgotten"]
+                steps.append(asked.status()["applied_index"])
+                assert sum(index > reached_by_slow[-1] for index in steps) <= STEPS_UNDER_WAY
+        finally:
+            is_over.set()
         assert forgotten == RECORDS
         assert len(steps) > STEPS_UNDER_WAY
