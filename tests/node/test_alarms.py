@@ -76,6 +76,33 @@ def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
         assert not any(map(world.text, NAMES))
 
 
+def return_without_reports(world):
+    """Let a node fail, and come back with links that carry none of its reports yet. Return its name."""
+    node = world.chance.choice("abc")
+    world.up.remove(node)
+    world.run(world.chance.uniform(9, 30))
+    world.mute = {node + peer for peer in NAMES}
+    world.start(node)
+    return NAMES[node]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_returning_node_has_as_long_for_its_first_report_as_for_any_other(seed):
+    world = World(seed)
+    name = return_without_reports(world)
+    found = world.run(world.chance.uniform(3, limits.DOWN_SECONDS))
+    world.mute = set()
+    assert found + world.run(20) == [f"-member-down {name}"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_returning_node_whose_reports_stay_away_is_named(seed):
+    world = World(seed)
+    name = return_without_reports(world)
+    world.run(10)
+    assert all(f"is not receiving from {name}" in world.text(node) for node in NAMES if NAMES[node] != name)
+
+
 @pytest.mark.parametrize("fault", [{}, FULL])
 def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
     world = World()

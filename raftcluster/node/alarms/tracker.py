@@ -99,6 +99,8 @@ class AlarmTracker:
         """Maps each peer to the time at which its last message arrived over its own link."""
         self._linked: dict[str, float] = {}
         """Maps each peer to the time of the last step at which it had a link."""
+        self._down: dict[str, float] = {}
+        """Maps each peer that was down within `DOWN_SECONDS` to the time of the last step at which it was."""
         self._losses: dict[str, list[float]] = {}
         """Maps each peer to the recent times at which its link was lost."""
         self._log = LogHistory()
@@ -153,6 +155,8 @@ class AlarmTracker:
         # A dead member's link ends before its reports are overdue. So a link after that time shows that it runs.
         slow = {each for each in unheard if self._was_linked(each, self._heard[each] + limits.DOWN_SECONDS)}
         down = unheard - slow
+        lately_down = {each: at for each, at in self._down.items() if now - at < limits.DOWN_SECONDS}
+        self._down = lately_down | dict.fromkeys(down, now)
         up = sorted(peers - unheard)
         reports = {each: self._reports[each] for each in up if each in self._reports}
         reports[self._me] = self.report
@@ -167,7 +171,9 @@ class AlarmTracker:
         for peer in sorted(needed - unheard):
             losses = self._count_losses(sample, peer, before)
             found += conditions.of_link(sample, peer, losses)
-        found += [conditions.of_silence(sample, peer) for peer in sorted(slow - set(sample.observers))]
+        # A peer that has just returned could not report before, so its silence counts from its return.
+        unexcused = slow - self._down.keys() - set(sample.observers)
+        found += [conditions.of_silence(sample, peer) for peer in sorted(unexcused)]
         found += self._find_progress(sample, reports, down, full)
         reported = self._reported.step(now, found, self.alarms)
         heard = sorted(sample.links.keys() & self._direct.keys())
