@@ -9,7 +9,7 @@ import pytest
 
 from docs.generators import unit_file
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import DIRECTORY, MARKS, OPTIONS
+from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, MARKS, OPTIONS
 from tests.e2e.installed import unit_property
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PREFIX, USER, bare
@@ -130,8 +130,8 @@ def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: 
         host.write("/etc/resolv.conf", "")
         host.write("/usr/src/raftcluster/examples/raftcluster.service", unit_file.FILE.read_text())
         host.said("sh", "-ec", commands, timeout=240)
-        host.said("raftcluster", "init", "--name", "mail", "--node", "mx1.test")
+        host.said(COMMAND, "init", "--name", "mail", "--node", "mx1.test")
         host.said("systemctl", "start", "raftcluster")
-        eventually(lambda: host.run("raftcluster", "health").returncode == 0)
+        eventually(lambda: host.run(COMMAND, "health").returncode == 0)
         assert host.said("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
         assert "raftcluster_" in host.said("nft", "list", "tables")

@@ -63,8 +63,8 @@ def test_the_search_finds_a_page(page: Page, address: str) -> None:
 @pytest.mark.parametrize("address", ["files"], indirect=True)
 def test_links_lead_to_the_files_of_the_repository(page: Page, address: str) -> None:
     page.goto(f"{address}repository/examples/index.html")
-    page.get_by_role("link", name="watchdog.py").click()
-    expect(page.locator("article pre code")).to_have_text((ROOT / "examples/watchdog.py").read_text())
+    page.get_by_role("link", name="The web shop").click()
+    expect(page.locator("article pre code")).to_have_text((ROOT / "examples/web_service.py").read_text())
 
 
 @pytest.mark.parametrize("address", ["files"], indirect=True)
