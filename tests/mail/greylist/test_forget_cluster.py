@@ -1,7 +1,6 @@
 """Every member does the work of `forget`, so the slowest one sets its pace."""
 
 import threading
-from unittest.mock import Mock
 
 import pytest
 
@@ -30,15 +29,20 @@ def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypa
         slow.greylist.check_many(mails)
         reached_by_slow = [0]
         is_over = threading.Event()
-        probe = Mock(wraps=asked.mesh.probe)
-        monkeypatch.setattr(asked.mesh, "probe", probe)
+        probes = []
+        probe = asked.mesh.probe
+
+        def counted_probe(since):
+            probes.append(since)
+            return probe(since)
 
         def apply_slowly(index):
             """Take so long for each entry that the asked node looks for an answer several times."""
-            enough = probe.call_count + 4
-            eventually(lambda: probe.call_count >= enough or is_over.is_set())
+            enough = len(probes) + 4
+            eventually(lambda: len(probes) >= enough or is_over.is_set())
             reached_by_slow.append(index)
 
+        monkeypatch.setattr(asked.mesh, "probe", counted_probe)
         slow.on_apply("greylist", apply_slowly)
         steps = []
         try:
