@@ -15,7 +15,7 @@ from tests.e2e.hosts import Hosts
 from tests.e2e.node import PORT, RaftNode, settle
 from tests.support.helpers import eventually
 
-STRANGER, NEWCOMER = 3, 4
+UNINVITED, NEWCOMER = 3, 4
 FOREIGN = """
 table inet filter {
     set banned { type ipv4_addr; flags dynamic,timeout; timeout 1h; }
@@ -81,7 +81,7 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     before = lasting_rules(ruleset(four, 1), table)
 
     # Nobody is invited: a stranger's packets are dropped and counted.
-    assert not connects(four, STRANGER, 1) and not connects(four, 2, 1)
+    assert not connects(four, UNINVITED, 1) and not connects(four, 2, 1)
     eventually(lambda: dropped(first) > 0)
     assert first.command("invite", "mx2.nowhere.test").returncode == 4, "a name that leads nowhere needs --address"
 
@@ -91,7 +91,7 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     settle([first.directory, second.directory])
     assert members(second) == ["mx1", "mx2"]
     eventually(lambda: connects(four, 2, 1) and connects(four, 1, 2))
-    assert not connects(four, STRANGER, 1) and not connects(four, STRANGER, 2)
+    assert not connects(four, UNINVITED, 1) and not connects(four, UNINVITED, 2)
     token = first.said("invite", newcomer.name, "--address", four.address(NEWCOMER))
     eventually(lambda: connects(four, NEWCOMER, 1) and connects(four, NEWCOMER, 2), what="both let the invited one in")
     first.said("tokens", "revoke", token.split(".")[1])
@@ -99,7 +99,7 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
 
     # Whoever flushes the rule set does not open the port for long; foreign tables are not ours to bring back.
     assert four.run(2, "nft", "flush", "ruleset").returncode == 0
-    eventually(lambda: not connects(four, STRANGER, 2))
+    eventually(lambda: not connects(four, UNINVITED, 2))
     eventually(lambda: connects(four, 1, 2))
 
     # A removed member is a stranger.
@@ -121,7 +121,7 @@ def test_the_table_of_an_existing_node_is_turned_off_and_on_again(four: Hosts, t
     starts = [([], False), (["--no-firewall"], True), ([], True), (["--firewall"], False), ([], False)]
     for options, is_open in starts:
         node.serve(*options)
-        assert connects(four, STRANGER, 1) == is_open, options
+        assert connects(four, UNINVITED, 1) == is_open, options
         assert ("firewall" in node.asked("status")) != is_open, options
         node.stop()
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
@@ -143,7 +143,7 @@ def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(fo
     eventually(lambda: "recovered" in second.asked("status")["alarms"])
     assert "accepts no changes" in second.command("config", "set", "a/b", "2").stderr
     eventually(lambda: "other-cluster" in first.asked("status")["alarms"])
-    assert not connects(four, STRANGER, 1)
+    assert not connects(four, UNINVITED, 1)
     for node in (first, second):
         node.stop()
 
