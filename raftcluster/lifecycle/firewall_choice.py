@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.hosts.firewall.table import table_name
 from raftcluster.lifecycle.bootstrap import firewall_record
 from raftcluster.membership.cleanup import is_marked
 from raftcluster.storage.directory import DataDirectory
+
+_REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_NET_ADMIN"
 
 
 def set_firewall(
@@ -19,10 +21,13 @@ def set_firewall(
 ) -> None:
     """Choose whether a stopped node keeps an nftables table. The node remembers the choice.
 
+    If the table cannot be deleted, the node keeps its firewall, and has the alarm `firewall` for as long as it cannot
+    use nft. A table that was left behind would lock new members out unnoticed.
+
     Args:
         path: The data directory of the node.
         firewall: It has the same meaning as for `init`. If it is false, the node's table is deleted.
-        progress: It is called with the text of each warning, for example if the table cannot be deleted.
+        progress: It is called with the text of each warning, for example if the choice cannot be carried out.
 
     Raises:
         StorageRefusal: A node uses the directory, or it is not a data directory.
@@ -36,16 +41,12 @@ def set_firewall(
             return
         host, port = node["listen"]
         if not firewall:
-            # The table goes first. One that no node keeps up to date would lock new members out.
-            _delete_table(node["node_id"], port, progress)
+            try:
+                Nft().remove_table(node["node_id"], port, before={})
+            except Refusal as error:
+                progress(f"the firewall stays on, because its table cannot be deleted: {error.message} ({_REMEDY})")
+                return
         before = firewall_record((host, port), firewall, progress)
+        if firewall and before is None:
+            progress(f"the firewall stays off, because the node listens on {host}, which other hosts cannot reach")
         directory.write_node({**node, "firewall": before is not None, "before": dict(before or {})})
-
-
-def _delete_table(node_id: str, port: int, warn: Callable[[str], None]) -> None:
-    """Delete a node's table. A failure is only a warning, since it is the usual reason to do without the table."""
-    try:
-        Nft().remove_table(node_id, port, before={})
-    except Refusal as error:
-        command = f"nft delete table inet {table_name(node_id)}"
-        warn(f"the node's firewall table may still be there, because {error.message} (as root, run: {command})")

@@ -35,6 +35,8 @@ class RaftNode:
         self.directory = directory / f"mx{number}"
         self._log = directory / f"mx{number}.log"
         self._child: Child | None = None
+        self.wrapper: tuple[str, ...] = ()
+        """These words precede each command, for example to set a variable or to drop a privilege."""
         self.name = f"mx{number}"
         self.address = f"{hosts.address(number)}:{PORT}"
 
@@ -46,7 +48,7 @@ class RaftNode:
 
     def words(self, *arguments: str) -> list[str]:
         """The command line of `raftcluster -C DIRECTORY ...`."""
-        return [COMMAND, "-C", str(self.directory), *arguments]
+        return [*self.wrapper, COMMAND, "-C", str(self.directory), *arguments]
 
     def said(self, *arguments: str, stdin: str | None = None) -> str:
         """The standard output of a command that succeeds."""

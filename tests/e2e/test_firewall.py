@@ -34,6 +34,7 @@ table ip nat {
 }
 """
 MEND = f"nft insert rule inet filter input tcp dport {PORT} accept"
+WITHOUT_NET_ADMIN = ("setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin")
 
 
 @pytest.fixture
@@ -125,6 +126,27 @@ def test_the_table_of_an_existing_node_is_turned_off_and_on_again(four: Hosts, t
         assert ("firewall" in node.asked("status")) != is_open, options
         node.stop()
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
+
+
+def test_a_table_that_cannot_be_deleted_is_an_alarm_until_it_is_gone(four: Hosts, tmp_path: Path) -> None:
+    node = RaftNode(four, 1, tmp_path)
+    node.init()
+    node.serve()
+    node.stop()
+
+    node.wrapper = WITHOUT_NET_ADMIN
+    node.serve("--no-firewall")
+    assert not connects(four, UNINVITED, 1)
+    assert "firewall" in node.asked("status")["alarms"]
+    assert "the firewall stays on" in (tmp_path / "mx1.log").read_text()
+    node.stop()
+
+    for variable, is_open in ("RAFTCLUSTER_NO_FIREWALL=1", True), ("RAFTCLUSTER_FIREWALL=1", False):
+        node.wrapper = ("env", variable)
+        node.serve()
+        assert connects(four, UNINVITED, 1) == is_open
+        assert "firewall" not in node.asked("status")["alarms"]
+        node.stop()
 
 
 def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
@@ -222,8 +244,8 @@ def alarms(node: RaftNode) -> dict[str, str]:
 def test_without_privilege_joining_says_what_to_do(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     tmp_path.chmod(0o777)
-    plain = ("setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin")
-    command = (*plain, *node.words("init", "--name", "e2e", "--listen", node.address, "--node", "mx1"))
+    node.wrapper = WITHOUT_NET_ADMIN
+    command = node.words("init", "--name", "e2e", "--listen", node.address, "--node", "mx1")
     refused = four.run(1, *command)
     assert refused.returncode == 10, refused.stderr
     assert "CAP_NET_ADMIN" in refused.stderr and "--no-firewall" in refused.stderr

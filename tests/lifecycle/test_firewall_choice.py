@@ -1,0 +1,11 @@
+"""A choice of the firewall that is not carried out gives a warning. The tests with nftables are in tests/e2e."""
+
+import raftcluster
+from tests.support.helpers import free_ports
+
+
+def test_a_node_on_loopback_says_that_it_gets_no_table(tmp_path):
+    raftcluster.init(tmp_path / "node", cluster="mail", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
+    warnings = []
+    raftcluster.set_firewall(tmp_path / "node", True, progress=warnings.append)
+    assert warnings == ["the firewall stays off, because the node listens on 127.0.0.1, which other hosts cannot reach"]
