@@ -129,11 +129,14 @@ class TickHost(Host, Protocol):
         Until then, the time that a query gets stands still at the last entry that the node has applied.
         """
 
-    def wait_for_peers(self) -> None:
+    def wait_for_peers(self, deadline: float) -> None:
         """Wait until each linked member has finished the entries that it is applying, but only for some seconds.
 
         A commit waits only for a majority. Call this between commands that take long to apply, or else a slower member
         falls further and further behind. Do not call it on the thread that applies the log.
+
+        Args:
+            deadline: The longest wait in seconds. The call then returns without an error.
         """
 
 

@@ -6,6 +6,7 @@ time, origin and reason are kept in the audit trail. Any thread may call.
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -55,7 +56,7 @@ class Records:
         self,
         host: Host,
         enable_feature: Callable[[str], None] = lambda name: None,
-        wait_for_peers: Callable[[], None] = lambda: None,
+        wait_for_peers: Callable[[float], None] = lambda deadline: None,
     ) -> None:
         self._host = host
         self._enable_feature = enable_feature
@@ -174,7 +175,7 @@ class Records:
             OutcomeUnknown: The command was sent, and may or may not take effect.
         """
         end = time.monotonic() + deadline
-        steps = self._forget(named, author, reason, min(deadline, limits.CALL_SECONDS))
+        steps = self._forget(named, author, reason, deadline)
         while (step := next(steps))["searched"] < 1:
             if time.monotonic() >= end:
                 raise Unavailable(
@@ -193,7 +194,7 @@ class Records:
             An iterator over the result of `forget` so far, with the share of the records that are `searched`. If it is
                 closed early, the rest is forgotten slowly, with the mail.
         """
-        steps = self._forget(named, author, reason, limits.CALL_SECONDS)
+        steps = self._forget(named, author, reason, math.inf)
         with outside_once():  # A client's stream carries no id, and the node must draw as many as a client does.
             first = next(steps)
         yield first
@@ -202,8 +203,10 @@ class Records:
     def _forget(
         self, named: dict[str, str | None], author: str, reason: str, deadline: float
     ) -> Iterator[dict[str, Value]]:
+        end = time.monotonic() + deadline
+        call_deadline = min(deadline, limits.CALL_SECONDS)
         selections = {str(each): each for each in map(self._selected, _spellings(named))}
-        keys = [self._begin_to_forget(each, author, reason, deadline) for each in selections.values()]
+        keys = [self._begin_to_forget(each, author, reason, call_deadline) for each in selections.values()]
         waited_at = time.monotonic()
         while True:
             found = self._host.query(NAME, lambda tables, _: [read_tombstone(tables, key) for key in keys])
@@ -218,7 +221,7 @@ class Records:
                     self._host.submit(NAME, ["sweep"], lambda result, error: None)
                 self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
             if time.monotonic() - waited_at >= SWEEP_AHEAD_SECONDS:
-                self._wait_for_peers()
+                self._wait_for_peers(end - time.monotonic())
                 waited_at = time.monotonic()
 
     def _begin_to_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:

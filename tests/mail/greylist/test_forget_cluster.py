@@ -14,19 +14,23 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 RECORDS = 400
 STEPS_UNDER_WAY = 15
+MAILS = [Mail(client="192.0.2.7", sender=f"a@{n}.example", recipient="b@example.org") for n in range(RECORDS)]
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
+    monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
+    monkeypatch.setattr(records_api, "SWEEP_AHEAD_SECONDS", 0)
 
 
 @pytest.mark.parametrize("at_leader", [True, False])
 def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypatch, at_leader):
-    monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
-    monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
-    monkeypatch.setattr(records_api, "SWEEP_AHEAD_SECONDS", 0)
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.nodes[cluster.leader()]
         follower, slow = (each for each in cluster.nodes.values() if each is not leader)
         asked = leader if at_leader else follower
-        mails = [Mail(client="192.0.2.7", sender=f"a@{n}.example", recipient="b@example.org") for n in range(RECORDS)]
-        slow.greylist.check_many(mails)
+        slow.greylist.check_many(MAILS)
         reached_by_slow = [0]
         is_over = threading.Event()
         probes = []
@@ -54,3 +58,13 @@ def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypa
             is_over.set()
         assert forgotten == RECORDS
         assert len(steps) > STEPS_UNDER_WAY
+
+
+def test_the_waits_for_other_members_share_the_deadline_of_the_call(tmp_path):
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[cluster.leader()]
+        node.greylist.check_many(MAILS[:50])
+        deadlines = []
+        records = records_api.Records(node, node.members.enable_feature, wait_for_peers=deadlines.append)
+        assert records.forget(recipient="b@example.org", deadline=100)["forgotten"] == 50
+        assert 100 > deadlines[0] > deadlines[-1]
