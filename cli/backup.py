@@ -250,6 +250,11 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
     output.result(asdict(done), text)
 
 
+def _show_preview(preview: dict[str, Any]) -> None:
+    unknown = "none is known, but a member that does not answer may have later changes"
+    output.document({**preview, "possible_loss": preview["possible_loss"] or unknown})
+
+
 @click.command(cls=Command)
 @click.option("--preview", "is_preview", is_flag=True, help="Show what would be kept and lost, and change nothing.")
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
@@ -272,7 +277,7 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     """
     program = load_app(app, "machines", "extensions", "features")
     if is_preview or (confirm is None and not output.is_json()):
-        output.result(asdict(raftcluster.backup.preview(data_directory(), **program)), output.document)
+        output.result(asdict(raftcluster.backup.preview(data_directory(), **program)), _show_preview)
     if is_preview:
         return
     done = raftcluster.backup.recover(

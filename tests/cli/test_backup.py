@@ -91,7 +91,9 @@ def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None
     run(tmp_path / "new", "restore", str(file), "--node", "mx7", "--listen", listen)
     shown = value(run(tmp_path / "new", "recover", "--preview", "--json"))
     assert shown["voters"] == ["mx7"] and shown["quorum"] == 1 and shown["members"][0]["here"]
-    assert "uncertain" in run(tmp_path / "new", "recover", "--preview").stdout
+    preview = run(tmp_path / "new", "recover", "--preview").stdout
+    assert "uncertain" in preview
+    assert "none is known, but a member that does not answer may have later changes" in preview
     wrong = run(tmp_path / "new", "recover", given="other\n")
     assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr and "last index" in wrong.stdout
     needless = run(tmp_path / "new", "recover", "--confirm", "mail")
