@@ -325,7 +325,7 @@ def applied() -> None:
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
     # A node's row is about its own process. The errors of its workers are only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
-        if alarm["code"] == "config" and not output.is_json():
+        if alarm["code"] == "config":
             click.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)
 
 
