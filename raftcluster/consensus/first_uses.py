@@ -107,7 +107,7 @@ class FirstUses:
         return error
 
     def _first_use(self, ident: bytes) -> _Use | None:
-        if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids are forgotten, so begin anew.
+        if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids are forgotten, so start over.
             self._index_of = {}
             self._indexed = 0
         for index, ids in self._ring.ids_after(self._indexed):

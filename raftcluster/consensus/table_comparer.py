@@ -166,7 +166,7 @@ class TableComparer:
         self._answer(self._replica.engine.applied)
 
     def _update_tables(self) -> None:
-        """Begin the pass anew if the state machines at the applied index have other tables than before."""
+        """Restart the pass if the state machines at the applied index have other tables than before."""
         tables = dict.fromkeys(self._replica.applier.table_names, b"")
         if tables.keys() != self._cursors.keys():
             self._cursors = tables

@@ -13,7 +13,7 @@ REPORT_SECONDS: Final = 30.0
 
 
 class CatchUpDeadline:
-    """A deadline that begins anew whenever a copy of the tables grows, or a member gains on the leader."""
+    """A deadline that restarts whenever a copy of the tables grows, or a member gains on the leader."""
 
     def __init__(self, seconds: float, say: Callable[[str, str], None]) -> None:
         """Allow `seconds` without progress. `say` is called with a member's name and a text about its progress."""

@@ -396,7 +396,7 @@ class EmptyHost:
     def _tombstone(self) -> str:
         """Return the reason not to found a cluster of this name again, or "" if there is none.
 
-        Without this, a restarted container would found a destroyed cluster anew.
+        Without this, a restarted container would found a destroyed cluster again.
         """
         kept = Archive(archive(self._path))
         for each in kept.statements(math.inf):

@@ -171,7 +171,7 @@ class MessageStore:
                     elif entry.name.startswith(".") and entry.name.endswith(".new"):
                         Path(entry).unlink()
         except OSError:
-            self._files = FileSizes()  # The next step begins anew.
+            self._files = FileSizes()  # The next step starts over.
             self._unread = None
             raise
         self._is_read = len(entries) < _NAMES_AT_ONCE

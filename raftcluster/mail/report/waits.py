@@ -6,7 +6,7 @@ recipient if
 
 1. it comes from a network or pool that has tried before; or
 2. the greylist has taken it for a retry; or
-3. it is deferred anew, and both clients have a mail server's name or neither has. So a bot that has forged a sender
+3. it is deferred as new, and both clients have a mail server's name or neither has. So a bot that has forged a sender
    does not lengthen the wait of the true one. Bounces have no sender to go by, and are not joined in this way.
 """
 

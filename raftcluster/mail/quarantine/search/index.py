@@ -81,7 +81,7 @@ class _Changes(NamedTuple):
 class SearchIndex(Background):
     """Keeps the index in `folder` in line with the records. Any thread but the tick thread may call the methods.
 
-    No fault of the index reaches a caller: the index is then built anew, and knows nothing in the meantime.
+    No fault of the index reaches a caller: the index is then rebuilt, and knows nothing in the meantime.
     """
 
     def __init__(self, host: Host, folder: Path, open_message: OpenMessage) -> None:
@@ -249,13 +249,13 @@ class SearchIndex(Background):
 
     @contextmanager
     def _dropping_on_fault(self, file: IndexFile | None) -> Iterator[None]:
-        """End the block at a fault of `file`, and delete that file so that the next round builds it anew."""
+        """End the block at a fault of `file`, and delete that file so that the next round rebuilds it."""
         try:
             yield
         except (sqlite3.Error, OSError) as error:
             with self._changing:
                 if file is self._file and not self._closed.is_set():
-                    log.warning("the search index in %s is built anew: %s", self._folder, error)
+                    log.warning("the search index in %s is rebuilt: %s", self._folder, error)
                     self._file = None
                     self._is_surveyed = False
                     self.is_complete = False

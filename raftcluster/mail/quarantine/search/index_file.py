@@ -15,7 +15,7 @@ from raftcluster.mail.quarantine.search.matching import Terms, fold
 
 _NAME: Final = "index.sqlite"
 _VERSION: Final = 1
-"""Raise this when the table changes, or the way in which its texts are made. Each host then builds its index anew."""
+"""Raise this when the table changes, or the way in which its texts are made. Each host then rebuilds its index."""
 _SCHEMA: Final = f"""
     BEGIN;
     CREATE TABLE entries (
