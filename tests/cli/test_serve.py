@@ -19,7 +19,7 @@ from tests.support import commands
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
-from tests.support.served import program
+from tests.support.served import program, started
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -48,7 +48,7 @@ def node(directory: Path, tmp_path: Path) -> Iterator[Child]:
 
 def serve(directory: Path, tmp_path: Path) -> Child:
     arguments = [*program(), "-C", str(directory), "serve", "--policy", f"unix:{tmp_path}/policy", "--deadline", "30s"]
-    child = Child("mx1", arguments, tmp_path / "log")
+    child = started("mx1", arguments, tmp_path / "log")
     eventually(lambda: child.alive() and answers(directory))
     return child
 
@@ -116,8 +116,8 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
         assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
         finding = "RAFTCLUSTER_QUARANTAINE is ignored: is RAFTCLUSTER_QUARANTINE meant?"
         assert finding in child.log.read_text()
-        eventually(lambda: finding in run(directory, "health").stdout)
-        health = run(directory, "health")
+        eventually(lambda: finding in commands.run(directory, "health").stdout)
+        health = commands.run(directory, "health")
         assert health.returncode == 1
         assert "SERVICE_HOST" not in health.stdout
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import importlib.util
 import logging
 from abc import ABC, abstractmethod
+from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
@@ -410,7 +411,8 @@ class History:
         self.lab.executed.setdefault(self.node, []).append(command[0])
         if command[0] in self.lab.poison:
             raise KeyError(command[0])
-        position = len(tables.scan("rows", limit=10**6))
+        # This finds the first free position. Counting all rows for each command would make long tests slow.
+        position = bisect_left(range(10**6), True, key=lambda at: tables.get("rows", at.to_bytes(4, "big")) is None)
         tables.put("rows", position.to_bytes(4, "big"), command[0].to_bytes(4, "big"))
         return command[0]
 

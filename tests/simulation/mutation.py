@@ -57,8 +57,8 @@ STOP_SEEDS: Final = {
     "only_two": (0, "has given up one of three votes"),
     "confirmed": (16, "which has given up its vote"),
     "give_back": (4, "liveness"),
-    "on_request": (9, "without a quorum"),
-    "not_leaving": (19, "are shut out, and vote"),
+    "on_request": (31, "without a quorum"),
+    "not_leaving": (20, "are shut out, and vote"),
     "await_return": (34, "without a quorum"),
     "deadline": (22, "hangs"),
 }

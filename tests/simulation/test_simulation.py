@@ -14,21 +14,16 @@ from tests.simulation.simulation import LIGHT, simulate
 from tests.support import checkout
 
 SEEDS = range(5_000, 5_002)
-
-
-@pytest.mark.parametrize("profile", PROFILES)
-def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
-    for seed in SEEDS:
-        outcome = simulate(profile, seed)
-        assert outcome.violations == [], f"python -m tests.simulation --profile {profile} --seed {seed} --story"
-        assert outcome.counts["acknowledged"] > 0, f"{profile}/{seed} did nothing"
+"""`./run simulate --ci` has the seeds from 0 on."""
 
 
 @pytest.mark.parametrize("profile", [*PROFILES, *LIGHT])
-def test_the_first_seeds_of_the_long_run_keep_every_promise(profile: str) -> None:
-    """`./run simulate --ci` has the others."""
-    for seed in range(2):
-        assert simulate(profile, seed).violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
+def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
+    for seed in SEEDS:
+        outcome = simulate(profile, seed)
+        assert outcome.violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
+        if profile in PROFILES:
+            assert outcome.counts["acknowledged"] > 0, f"{profile}/{seed} did nothing"
 
 
 @pytest.mark.parametrize("profile", ["membership_snapshot", "adversarial"])

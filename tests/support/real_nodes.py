@@ -54,8 +54,8 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
     for name in raftcluster.__all__:
         getattr(raftcluster, name)  # A module that is first imported under the patch would keep its deadline for good.
     modules = [m for name, m in sys.modules.items() if name.startswith("raftcluster.") and not name.startswith(PROMPT)]
-    kinds = [kind for module in modules for _, kind in inspect.getmembers(module, inspect.isclass)]
-    calls = {call for kind in kinds for _, call in inspect.getmembers(kind, inspect.isfunction)}
+    kinds = {kind for module in modules for kind in vars(module).values() if inspect.isclass(kind)}
+    calls = {call for kind in kinds for call in vars(kind).values() if inspect.isfunction(call)}
     return {
         call
         for call in calls

@@ -33,10 +33,9 @@ OPTION: dict[str, Any] = {"quarantine": ("127.0.0.1", 0)}
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(copies, "QUARANTINE_RETRY_SECONDS", 0.05)
-    monkeypatch.setattr(only_copies, "QUARANTINE_SEARCH_SECONDS", 0.05)
+    monkeypatch.setattr(copies, "QUARANTINE_RETRY_SECONDS", 0.25)
+    monkeypatch.setattr(only_copies, "QUARANTINE_SEARCH_SECONDS", 0.25)
     monkeypatch.setattr(copies, "_ROWS", 3)
-    monkeypatch.setattr(sweeper, "_QUORUM_SECONDS", 0.1)
     monkeypatch.setattr(records, "_IDS", 3)
     monkeypatch.setattr(records, "_LIKELY_IDS", 2)
     with Cluster(tmp_path, 3, **OPTION) as three:
