@@ -1,6 +1,6 @@
 """Whatever the program around a node or a worker does, a call works, ends by its deadline, or is refused with the cure.
 
-`INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200` is the long run.
+`INTERRUPTS=20000 ./run e2e tests/e2e/test_host_process.py -k interrupts --timeout 1200` is the long run.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from tests.library import host_programs
+from tests.e2e import host_programs
 from tests.support.helpers import SEED, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
