@@ -402,6 +402,16 @@ def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
     assert "never scanned" in said
 
 
+def test_relay_clients_are_not_called_refused_if_another_table_may_permit_them(tmp_path):
+    other = "check_client_access socketmap:unix:private/maps:clients"
+    main = f"{RECIPIENTS} = {OWN_CLIENTS}, {other}, reject_unauth_destination, {ASK}"
+    partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
+    Site(tmp_path, main, partners)
+    findings = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
+    (problem,) = (each.problem for each in findings if "lets clients relay" in each.problem)
+    assert problem.endswith(f"refuses them, unless `{other}` permits them, too.")
+
+
 def test_two_instances_with_one_port_for_released_mail_are_an_error(tmp_path, monkeypatch):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (tmp_path / "second").mkdir()

@@ -86,14 +86,19 @@ def _check_own_mail(
 def _check_relay_clients(
     configuration: Configuration, server: MasterService, before: Sequence[Restriction]
 ) -> Iterator[Finding]:
-    """Find a barrier that came with the question, and that overrules a port's own relay restrictions."""
+    """Find a barrier that came with the question for another port, and that overrules this one's relay restrictions."""
+    if all(each == server for each in paths.entrances(configuration)):
+        return
     if RELAYING not in server.overrides or not before or before[-1].name != "reject_unauth_destination":
         return
     barrier = before[-1]
     permits = relaying.relay_permits(restrictions(configuration, server, RELAYING)) or []
     overruled = [each for each in permits if each not in map(str, before)]
     if overruled and barrier.setting == RECIPIENTS and not barrier.is_trial:
-        problem = f"{server.key} lets clients relay by `{overruled[0]}`, but {barrier.name} in this list refuses them."
+        problem = f"{server.key} lets clients relay by `{overruled[0]}`, but {barrier.name} in this list refuses them"
+        # Two tables may name the same clients.
+        others = [each for each in relaying.relay_permits(before) or [] if each not in relaying.CLIENT_PERMITS]
+        problem += f", unless `{'` or `'.join(others)}` permits them, too." if others else "."
         remedy = f"If it was added for greylisting, take it out together with {ASK}. {RUN_LINES}"
         yield _warning(barrier.setting, problem, remedy)
 

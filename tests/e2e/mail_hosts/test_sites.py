@@ -8,7 +8,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.mail.postfix import probes
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
-from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, UNKNOWN, Site, smtpd
+from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, Site, smtpd
 from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx
 from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
 from tests.e2e.node import settle
@@ -64,6 +64,17 @@ def hold(world, recipient, text, host=1):
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_a_generated_site_keeps_the_rules(world, seed):
     assert "quarantine" not in Trial(world, generate(seed), seed).run()
+
+
+def test_a_partner_that_two_tables_let_relay_is_no_finding(world):
+    partner = f"inline:{{ {PARTNER}=OK }}"
+    own_clients = "permit_mynetworks, permit_sasl_authenticated"
+    main = {
+        "smtpd_recipient_restrictions": f"{own_clients}, check_client_access {partner}, reject_unauth_destination",
+        "smtpd_reject_unlisted_recipient": "no",
+    }
+    relaying = f"{own_clients}, check_client_access pipemap:{{{partner}}}, reject_unauth_destination"
+    assert Trial(world, Site(main, {smtpd("smtp"): {"smtpd_relay_restrictions": relaying}}), SEED).run() == set()
 
 
 @pytest.mark.parametrize("name", CHOSEN)
