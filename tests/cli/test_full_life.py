@@ -100,6 +100,7 @@ class Host:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.slow
 def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
     names = ("mx1", "mx2", "mx3", "mx4", "mx5", "mx6")
     ports = free_ports(2 * len(names))

@@ -18,7 +18,6 @@ collect_ignore = ["test_rollout.py", "test_removal.py", "test_kerberos.py", "tes
 collect_ignore += ["test_distributions.py", "test_package.py"]  # ./run distros, ./run deb --check
 
 LONGEST = ("test_setup.py", "test_quickstart.py", "test_firewall.py", "test_destroy.py", "test_power_loss.py")
-LONGEST += ("test_kill_all.py", "test_host_process.py", "test_mixed_versions.py")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

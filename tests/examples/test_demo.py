@@ -30,6 +30,7 @@ def short_path() -> Iterator[Path]:
         yield Path(path)
 
 
+@pytest.mark.slow
 def test_the_demo_passes_and_keeps_its_nodes_when_asked(short_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, str(DEMO), "--keep"],

@@ -15,6 +15,8 @@ import pytest
 
 from tests.support import checkout
 
+pytestmark = pytest.mark.slow
+
 # Prints what imports change in a process: {what: [before, after]} of all that differs.
 PROBE = """
 import json, logging, os, pickle, signal, sys, threading

@@ -110,6 +110,7 @@ def waiters(lines: Lines) -> int:
         return sum(not waiter.is_invited for line in lines._lines.values() for waiter in line)
 
 
+@pytest.mark.slow
 def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
     host: Node | Worker, looks: list[object]
 ) -> None:

@@ -99,6 +99,7 @@ def run_at_both(steps: list[Step], node: Any, worker: Any, request: bytes, rando
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_results_errors_and_effects_are_those_of_the_node(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)

@@ -168,6 +168,7 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
 
 
 @pytest.mark.parametrize("has_marks", [False, True], ids=["rebuilt", "emptied"])
+@pytest.mark.slow
 def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(hosts: Hosts, has_marks: bool) -> None:
     observers = [hosts.peers.pop()]
     hosts.start(1, 2, observers=observers)

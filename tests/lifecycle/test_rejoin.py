@@ -88,6 +88,7 @@ def exclude_stopped_members_soon(cluster: Cluster, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(module, "COLLECT_MS", 2_000)
 
 
+@pytest.mark.slow
 def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 5, lambda: [Counter()]) as cluster:
         old = cluster.nodes[0]

@@ -64,6 +64,7 @@ def enabled(node: Served) -> bool:
     return (FEATURE, True) in [(row["name"], row["enabled"]) for row in node.client.members.features()]
 
 
+@pytest.mark.slow
 def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_path: Path, newer: Path) -> None:
     with Cluster(tmp_path, 4, Patient) as cluster:
         for _ in range(2):

@@ -108,6 +108,7 @@ def test_removing_three_of_five_one_by_one(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_an_adversary_with_everything(seed: int) -> None:
     """Nodes are down at random for longer than any deadline, they crash at any step, and leaders change.
 

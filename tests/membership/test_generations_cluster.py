@@ -86,6 +86,7 @@ def test_a_minority_invites_and_mints_nothing(three: Cluster, soon_told: None) -
     assert three.nodes[1].certs.show().generation == before
 
 
+@pytest.mark.slow
 def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     ports = free_ports(10)

@@ -74,6 +74,7 @@ def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) 
     return cluster.nodes[number]
 
 
+@pytest.mark.slow
 def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         leader = cluster.leader()

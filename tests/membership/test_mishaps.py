@@ -61,6 +61,7 @@ def alarm(node: Node, code: str) -> str:
     return eventually(lambda: node.status()["alarms"].get(code, ""), SECONDS, f"the alarm {code}")
 
 
+@pytest.mark.slow
 def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -49,6 +49,7 @@ def test_an_outdated_build_is_not_used(tmp_path):
         assert command.stdout.read().startswith("outdated")
 
 
+@pytest.mark.slow
 def test_checks_have_equal_commands_verdicts_and_tables():
     kinds, reasons = Counter(), set()
     for line in common_lines("tests.native.checks", SEED, 8 * SCALE, 200):

@@ -24,6 +24,7 @@ def ask(node):
 
 
 @pytest.mark.parametrize("in_c", [{"mx1"}, {"mx2", "mx3"}], ids=["founder", "others"])
+@pytest.mark.slow
 def test_they_have_equal_tables_also_after_a_restart_the_other_way(in_c, tmp_path):
     class Mixed(Served):
         def command(self):

@@ -204,6 +204,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.name}-{case.work.__name__}-{case.leads}")
+@pytest.mark.slow
 def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: Clusters, case: Case) -> None:
     cluster = clusters.take()
     leader = cluster.leader()

@@ -92,6 +92,7 @@ def write(random: Random, cluster: Cluster, pair: Pair, *, is_migrated: bool) ->
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_every_acknowledged_write_reads_back_whole(seed):
     print(f"SEED={seed}")
     random = Random(seed)
@@ -197,6 +198,7 @@ def pop_in_batch(rows):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_a_value_is_converted_once_or_the_call_changes_nothing(seed):
     print(f"SEED={seed}")
     random = Random(seed)

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 PER_SECOND = 200.0
 
 
+@pytest.mark.slow
 def test_no_check_notices_that_all_certificates_are_replaced(tmp_path: Path) -> None:
     life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=Patient)
     for each in life.stretches:

@@ -28,6 +28,7 @@ def test_every_guard_is_missed_by_one_thing() -> None:
 
 
 @pytest.mark.parametrize("check", DATE_CHECKS)
+@pytest.mark.slow
 def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
     seed, healed, violation = RENEWALS[check]
     options = replace(options_of("renewal", seed), healed=healed)
@@ -36,6 +37,7 @@ def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
 
 
 @pytest.mark.parametrize("rule", STOP_RULES)
+@pytest.mark.slow
 def test_a_planned_stop_goes_wrong_without_the_rule(rule: str) -> None:
     """A change of the engine's timing gives each seed another course, so the seeds after the named one count too."""
     first, violation = STOP_SEEDS[rule]

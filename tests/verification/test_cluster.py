@@ -95,6 +95,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.slow
 def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Cluster) -> None:
     began = time.monotonic()
     with load(list(cluster.nodes.values()), SEED) as answered:

@@ -216,6 +216,7 @@ def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
     assert caught.value.code == "quarantine-delivered"
 
 
+@pytest.mark.slow
 def test_a_kill_between_answer_and_commit_delivers_at_most_twice(gateways: Gateways, server: SmtpServer) -> None:
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
     ident, other, until = release_and_kill(gateways, server, ".")

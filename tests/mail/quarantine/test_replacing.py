@@ -144,6 +144,7 @@ def replace(hosts: Hosts, name: str, line: SlowLine) -> None:
     line.allow(1)
 
 
+@pytest.mark.slow
 def test_all_messages_are_released_whole_after_each_host_was_emptied(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed
 
 
 @pytest.mark.timeout(480)
+@pytest.mark.slow
 def test_no_acknowledged_check_is_lost_and_none_is_applied_twice(tmp_path: Path) -> None:
     with Cluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
         cluster.found()

@@ -1,6 +1,6 @@
 """Whatever the program around a node or a worker does, a call works, ends by its deadline, or is refused with the cure.
 
-`INTERRUPTS=20000 ./run e2e tests/e2e/test_host_process.py -k interrupts --timeout 1200` is the long run.
+`INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200` is the long run.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from tests.e2e import host_programs
+from tests.library import host_programs
 from tests.support.helpers import SEED, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -23,6 +23,7 @@ node_down node_paused busy_threads""".split()
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
 @pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.slow
 def test_no_call_hangs(tmp_path: Path, program: str, kind: str) -> None:
     print(f"SEED={SEED}")
     raftcluster.init(tmp_path / "data", cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
