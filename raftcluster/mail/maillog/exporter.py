@@ -100,7 +100,7 @@ class Exporter(Background):
 
         `state` is connecting, connected, blocked (the receiver accepts nothing) or waiting (to try again, because of
         `error`). `behind` counts the entries that are still to be sent. Since the start, `exported` counts the sent
-        entries with their repetitions, and `lost` those that were deleted before they could be sent.
+        entries with their repetitions, and `lost` those that were deleted before their export was confirmed.
         """
         return {
             "to": self._settings.export,
@@ -227,8 +227,8 @@ class Exporter(Background):
         lost = last - self._sent
         self._counts["lost"] += max(0, last - max(self._sent, self._lost))
         self._lost = max(self._lost, last)
+        log.warning("%d entries of the mail log were removed before their export was confirmed", lost)
         reason = "removed before they could be exported"
-        log.warning("%d entries of the mail log were %s", lost, reason)
         report = MailLogEntry(time.time(), DROPPED, category=LOG, source="exporter", reason=reason, lost=lost)
         self._send(target, [report._replace(sequence=last)])
 
