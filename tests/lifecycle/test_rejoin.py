@@ -119,30 +119,45 @@ def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: py
         assert new.propose("counter", "mail") == total + 1
 
 
-def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_path: Path) -> None:
-    """The leader has its whole log, and at first only a checkpoint from before the command."""
+def write_checkpoints(nodes: list[Node]) -> None:
+    """Have each node write a checkpoint with everything that any of them has applied."""
+    applied = max(node.status()["applied_index"] for node in nodes)
+
+    def are_written() -> bool:
+        for node in nodes:
+            node._runtime.call(Replica.checkpoint_now)
+        return all(node.status()["checkpoint_index"] >= applied for node in nodes)
+
+    eventually(are_written, SECONDS, "the checkpoints are written")
+
+
+@pytest.mark.parametrize("leader", ["mx0", "mx1"])
+def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_path: Path, leader: str) -> None:
+    """The other nodes have their whole logs, and at first only checkpoints from before the command."""
     on_request = Timing(checkpoint=math.inf, compare=math.inf)
     with Cluster(tmp_path, 3, lambda: [Draws()], timing=on_request) as cluster:
-        leader = cluster.nodes[cluster.leader()]
-        number = next(number for number, node in cluster.nodes.items() if node is not leader)
-        leader._runtime.call(Replica.checkpoint_now)
-        leader.propose("draws", None)
-        assert drawn(cluster.nodes[number]) != drawn(leader)
-        cluster.stop(number)
-        raftcluster.rejoin(cluster.path(number), machines=[Draws()])
+        others = [cluster.nodes[0], cluster.nodes[1]]
+        write_checkpoints(others)
+        others[0].propose("draws", None)
+        numbers = {drawn(node) for node in others}
+        assert drawn(cluster.nodes[2]) not in numbers
+        cluster.stop(2)
+        cluster.leader()
+        raftcluster.rejoin(cluster.path(2), machines=[Draws()])
+        others[0].transfer(leader, deadline=SECONDS)
 
-        waiting = cluster.start(number, ready_seconds=0)
+        waiting = cluster.start(2, ready_seconds=0)
         eventually(lambda: waiting._replica.engine.applied > 1, SECONDS, "the old checkpoint is installed")
-        cluster.stop(number)
-        new = cluster.start(number, ready_seconds=0)
+        cluster.stop(2)
+        new = cluster.start(2, ready_seconds=0)
         eventually(lambda: new._replica.has_leader, SECONDS, "it hears the leader")
         assert drawn(new, "local") is None
-        assert leader.members.get(new.id).role == "learner"
+        assert others[0].members.get(new.id).role == "learner"
 
-        leader._runtime.call(Replica.checkpoint_now)
+        write_checkpoints(others)
         wait_until_all_vote(cluster)
-        assert leader._replica.journal.first_index == 1
-        assert drawn(new) == drawn(leader)
+        assert [node._replica.journal.first_index for node in others] == [1, 1]
+        assert drawn(new) in numbers
 
 
 def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
