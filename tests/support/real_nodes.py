@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -112,7 +113,22 @@ def signs_in_child(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def real_nodes(looks_often: None, enough_disk_space: None, waits_long: None, signs_in_process: None) -> None:
+def no_full_collections() -> Iterator[None]:
+    """Put off full garbage collections until the tests of this file have ended.
+
+    A full collection stops all nodes of this process while it walks through what earlier tests have left. On a busy
+    machine that takes longer than the election timeout, and the leader changes in the middle of a test.
+    """
+    young, middle, old = gc.get_threshold()
+    gc.set_threshold(young, middle, 1_000_000_000)
+    yield
+    gc.set_threshold(young, middle, old)
+
+
+@pytest.fixture(scope="module")
+def real_nodes(
+    looks_often: None, enough_disk_space: None, waits_long: None, signs_in_process: None, no_full_collections: None
+) -> None:
     """Make the nodes of this process independent of the speed and the free space of the host."""
 
 
