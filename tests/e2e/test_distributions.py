@@ -16,7 +16,8 @@ from tests.e2e.site import PASSWORD, PREFIX, USER, bare
 from tests.support.helpers import eventually
 
 PYTHON_312 = """
-cd "$(python3.12 -c 'import sys; print(sys.base_prefix)')"
+prefix=$(python3.12 -c 'import sys; print(sys.base_prefix)')
+cd "$prefix"
 tar -cf "$0" --exclude=test --exclude=site-packages --exclude='config-3*' --exclude='*.opt-?.pyc' \
     bin/python3.12 lib/python3.12 $(find lib -maxdepth 1 -name 'libpython3.12.so*')
 """
