@@ -26,7 +26,7 @@ from functools import update_wrapper, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
 
 from raftcluster.calls.call import Call, Resumption, Right, Run
-from raftcluster.calls.remote_stream import RemoteIteration, StreamClient, listing
+from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal.request_ids import draws_one_id, is_drawing
@@ -146,8 +146,7 @@ class CallTable:
         by_name = _binder(api)
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
-            with RemoteIteration(listing(_client(self), call, by_name(arguments, more))) as items:
-                return to_result(list(items))
+            return to_result(listing(_client(self), call, by_name(arguments, more)))
 
         blocking = _like(api, method, returns)
         return blocking, twin(blocking)

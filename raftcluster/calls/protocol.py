@@ -8,6 +8,7 @@ share a frame.
              [number, call, [arguments], None]          a call that has a `Shortcut`
              [number, "more", count, None]              the number of items read from a stream since the last "more"
              [number, "cancel", None, None]             end a stream
+             [1, "hello", minor, None]                  the client's release, for nodes since 0.5; it has no answer
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
 
@@ -40,6 +41,7 @@ VALUE, ERROR, ITEM, END = range(4)
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
+HELLO: Final = "hello"
 ERRORS: Final = {
     each.__name__: each
     for each in vars(errors).values()

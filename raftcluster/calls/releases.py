@@ -64,6 +64,7 @@ RELEASES: Final = (
             "propose": ["caller"],
         },
     ),
+    Additions("0.5", minor=4, calls=[], arguments={}),
 )
 MINOR: Final = RELEASES[-1].minor
 

@@ -242,10 +242,11 @@ class StreamClient(NodeClient):
         return RemoteCursor(self, self._calls.get(method) or Call(method, is_stream=True), arguments)
 
 
-def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> RemoteCursor:
-    """Return the cursor of a stream that is only a long result, and so has the time limit of a call."""
+def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list[Value]:
+    """Return the items of a stream that is only a long result, and so has the time limit of a call."""
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
-    return RemoteCursor(client, call, arguments, item_seconds=seconds)
+    with RemoteIteration(RemoteCursor(client, call, arguments, item_seconds=seconds)) as items:
+        return list(items)
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:
