@@ -1,0 +1,300 @@
+"""The node's side of the worker socket, with clients that break its rules or exceed its limits."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import os
+import socket
+import stat
+import struct
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+from raftcluster import codec
+from raftcluster.assembly.worker import Worker
+from raftcluster.calls import protocol
+from raftcluster.errors import (
+    AddressInUse,
+    FrameError,
+    MissingPrivilege,
+    NotRunning,
+    OutcomeUnknown,
+    RaftclusterError,
+    Refusal,
+    Rejected,
+    Unavailable,
+)
+from raftcluster.internal import limits
+from raftcluster.internal.waiting.cursors import FellBehind
+from raftcluster.leases.machine import LeaseHeld
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import AlreadyDelivered, UnknownMessage
+from raftcluster.server import call_server, client_connection
+from raftcluster.server.call_server import WorkerServer
+from raftcluster.server.client_connection import ClientConnection
+from tests.support.helpers import eventually, no_more_threads
+from tests.support.local_node import LocalNode
+from tests.support.raw_client import Raw
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+FIELDS = [*MAIL.values(), None, None, False, False, 2.0]
+
+
+@pytest.fixture
+def node() -> LocalNode:
+    return LocalNode()
+
+
+@pytest.fixture
+def server(node: LocalNode, tmp_path: Path) -> Iterator[WorkerServer]:
+    server = WorkerServer(node, tmp_path / "workers.sock")
+    server.start()
+    yield server
+    server.close()
+
+
+
+
+def served(server: WorkerServer) -> None:
+    with Worker(server.path) as worker:
+        assert worker.greylist.check(**MAIL).reason in ("new", "early")
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\xff" * 64,
+        struct.pack(">I", limits.WORKER_FRAME_BYTES + 1),
+        struct.pack(">I", 1) + b"\xc1",
+        struct.pack(">I", 1) + b"\x01",
+        struct.pack(">I", 2) + b"\x91\x01",
+        struct.pack(">I", 5) + b"\xdd\xff\xff\xff\xff",
+        struct.pack(">I", 1030) + b"\x91" * 1030,
+        struct.pack(">I", 5 + 2_000) + b"\xdc" + struct.pack(">H", 2_000) + b"\x90" * 2_002,
+    ],
+    ids=range(8),
+)
+def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: bytes) -> None:
+    with Raw(server.path) as raw:
+        raw.socket.sendall(data)
+        assert raw.is_hung_up()
+    assert server.stats()["malformed"] == 1
+    served(server)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        [],
+        [0, "check", FIELDS, None],
+        [-1, "check", FIELDS, None],
+        [1, 7, {}, None],
+        [1, "config.keys", {}, "id"],
+        ["1", "config.keys", {}, None],
+        {"a": 1},
+    ],
+)
+def test_malformed_messages_end_the_connection(server: WorkerServer, message: Any) -> None:
+    with Raw(server.path) as raw:
+        raw.say(message)
+        assert raw.is_hung_up()
+    served(server)
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
+        ("check", None),
+        ("check", FIELDS[:-1]),
+        ("check", [7, *FIELDS[1:]]),
+        ("check", [*FIELDS[:2], None, *FIELDS[3:]]),
+        ("check", [*FIELDS[:-1], "soon"]),
+        ("check", [*FIELDS[:-1], float("nan")]),
+        ("config.get", [1]),
+        ("config.get", {1: 2}),
+        ("config.watch", None),
+        ("config.watch", {"nothing": 1}),
+        ("config.watch", {"since": "x"}),
+        ("quarantine.capture", {"envelope": 7}),
+        ("lease.get", {"table": [], "key": 1, "consistency": "local"}),
+        ("propose", {"machine": ["x"], "command": None, "deadline": 1.0}),
+    ],
+)
+def test_invalid_arguments_fail_only_their_call(server: WorkerServer, method: str, arguments: Any) -> None:
+    with Raw(server.path) as raw:
+        raw.say([1, method, arguments, None])
+        number, kind, value = raw.hear()
+        assert (number, kind) == (1, protocol.ERROR) and value["message"]
+        raw.say([2, "config.keys", {}, None])
+        assert raw.hear() == [2, protocol.VALUE, []]
+
+
+def test_a_number_used_twice_ends_the_connection(node: LocalNode, server: WorkerServer) -> None:
+    with Raw(server.path) as raw:
+        raw.say([1, "config.watch", {"since": 0}, None], [1, "config.keys", {}, None])
+        assert raw.is_hung_up()
+    eventually(lambda: not server._tasks, what="its stream ends")
+
+
+def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "FRAME_SECONDS", 0.1)
+    with Raw(server.path) as raw:
+        raw.socket.sendall(struct.pack(">I", 100) + b"\x91")
+        assert raw.is_hung_up()
+    assert server.stats()["overdue"] == 1
+
+
+def test_a_worker_that_does_not_read_is_disconnected(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 0.1)
+    with Raw(server.path) as raw:
+        number = 0
+        with pytest.raises(ConnectionError):  # noqa: PT012 - until it is hung up on
+            while True:
+                raw.say(
+                    *([number + n + 1, "config.get", {"key": "a", "default": "x" * 1_000}, None] for n in range(32))
+                )
+                number += 32
+        assert server.stats()["overdue"] == 1
+    served(server)
+
+
+def test_a_flood_of_calls_is_answered_with_bounded_memory(
+    server: WorkerServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "WORKER_PENDING", 64)
+    most = 0
+    ask = ClientConnection._on_request
+
+    def counted(connection: ClientConnection, message: Any) -> None:
+        nonlocal most
+        ask(connection, message)
+        most = max(most, len(connection._pending))
+
+    monkeypatch.setattr(ClientConnection, "_on_request", counted)
+    with Raw(server.path) as raw:
+
+        def flood() -> None:
+            for begin in range(1, 4_001, 50):
+                raw.say(*([number, "check", FIELDS, None] for number in range(begin, begin + 50)))
+
+        sender = threading.Thread(target=flood)
+        sender.start()
+        answered = sorted(raw.hear()[0] for _ in range(4_000))
+        sender.join(60)
+    assert answered == list(range(1, 4_001))
+    assert most <= 64 + 50, "a frame more than the bound, at most"
+
+
+def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServer) -> None:
+    for number in range(3 * limits.WORKER_WINDOW):
+        node.notifications.publish("info", str(number))
+    with Raw(server.path) as raw:
+        raw.say([1, "notifications.follow", {}, None])
+        for _ in range(limits.WORKER_WINDOW):
+            assert raw.hear()[1] == protocol.ITEM
+        raw.say([2, "config.keys", {}, None])
+        assert raw.hear()[0] == 2, "nothing more comes unasked"
+        raw.say([1, "more", 10**9, None])
+        for _ in range(limits.WORKER_WINDOW):
+            assert raw.hear()[1] == protocol.ITEM
+        raw.say([3, "config.keys", {}, None], [99, "more", 1, None], [99, "cancel", None, None])
+        assert raw.hear()[0] == 3, "who says that he has taken more than there was is not believed"
+        raw.say([1, "cancel", None, None])
+        assert raw.hear() == [1, protocol.END, None]
+    eventually(lambda: not server._tasks)
+
+
+@pytest.mark.parametrize("how", ["cancelled", "gone"])
+def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) -> None:
+    for number in range(3 * limits.WORKER_WINDOW):
+        node.config.set("key", number)
+    with Raw(server.path) as raw:
+        raw.say([1, "config.history", {"key": "key"}, None])
+        for _ in range(limits.WORKER_WINDOW):
+            assert raw.hear()[1] == protocol.ITEM
+        if how == "cancelled":
+            raw.say([1, "cancel", None, None])
+            eventually(lambda: server._streaming == 0)
+    eventually(lambda: server._streaming == 0)
+
+
+def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
+    with Raw(server.path) as raw, no_more_threads():
+        raw.say([1, "config.log", {}, None])
+        number, kind, value = raw.hear()
+        assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable") and "new thread" in value["message"]
+        assert server._streaming == 0
+    served(server)
+
+
+def test_without_a_thread_a_call_waits_for_one_and_the_connection_stays(server: WorkerServer) -> None:
+    with Raw(server.path) as raw:
+        with no_more_threads():
+            raw.say([1, "config.keys", {}, None], [2, "check", FIELDS, None])
+            assert raw.hear()[0] == 2
+        raw.say([3, "config.keys", {}, None])
+        assert sorted((raw.hear(), raw.hear())) == [[1, protocol.VALUE, []], [3, protocol.VALUE, []]]
+
+
+def test_the_server_keeps_sweeping_without_new_threads(
+    node: LocalNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.server.call_server.SWEEP_SECONDS", 0.01)
+    server = WorkerServer(node, tmp_path / "workers.sock")
+    swept: SimpleQueue[object] = SimpleQueue()
+    submit = server._facts_thread.submit
+
+    def submitted(*arguments: Any) -> Any:
+        swept.put(None)
+        return submit(*arguments)
+
+    monkeypatch.setattr(server._facts_thread, "submit", submitted)
+    try:
+        with no_more_threads(left=1):
+            server.start()
+            eventually(lambda: swept.qsize() >= 2, what="it tries again")
+        with Worker(server.path) as worker:
+            assert worker.about()
+            node.greylist.configure({"delay": 240})
+            eventually(lambda: worker.connection().about["without"][1] == 240, what="it is told")  # type: ignore[index]
+    finally:
+        server.close()
+
+
+@pytest.mark.parametrize(("bound", "what"), [("streams", "streams"), ("WORKER_CALLS", "calls")])
+def test_streams_and_calls_are_bounded(
+    node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch, bound: str, what: str
+) -> None:
+    monkeypatch.setattr(server if bound == "streams" else call_server, bound, 2)
+    held = threading.Event()
+    node.config.keys = lambda *_: held.wait(60) and []  # type: ignore[method-assign, assignment]
+    monkeypatch.setattr(node.config, "log", node.config.keys)
+    method: Callable[[int], list[Any]] = lambda number: (  # noqa: E731
+        [number, "config.log", {}, None] if what == "streams" else [number, "config.keys", {}, None]
+    )
+    with Raw(server.path) as raw:
+        raw.say(*(method(number) for number in (1, 2, 3)))
+        number, kind, value = raw.hear()
+        assert (number, kind) == (3, protocol.ERROR) and what in value["message"] and value["code"] == "unavailable"
+        held.set()
+
+
+def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "connections", 1)
+    with Raw(server.path):
+        more = Raw(server.path)
+        assert more.is_hung_up()
+        more.socket.close()
+    eventually(lambda: server.stats()["connections"] == 0)
+    served(server)

@@ -1,0 +1,53 @@
+"""A client of a node's sockets that knows only frames."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from typing import Any
+
+from raftcluster import codec
+from raftcluster.calls import protocol
+
+
+class Raw:
+    """A client that sends any data."""
+
+    def __init__(self, path: str) -> None:
+        self.socket = socket.socket(socket.AF_UNIX)
+        self.socket.settimeout(60)
+        self.socket.connect(path)
+        self.reader = protocol.FrameReader()
+        self.messages: list[Any] = []
+
+    def say(self, *messages: Any) -> None:
+        body = codec.pack(list(messages))
+        self.socket.sendall(struct.pack(">I", len(body)) + body)
+
+    def hear(self) -> Any:
+        """The next message; None if the node has disconnected."""
+        while not self.messages:
+            data = self.socket.recv(65_536)
+            if not data:
+                return None
+            self.reader.feed(data)
+            while (found := self.reader.next()) is not None:
+                self.messages += found
+        return self.messages.pop(0)
+
+    def is_hung_up(self) -> bool:
+        try:
+            while self.hear() is not None:
+                pass
+        except ConnectionError:
+            pass
+        return True
+
+    def __enter__(self) -> Raw:
+        assert self.hear()[0] == 0
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.socket.close()
+
+
