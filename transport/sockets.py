@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import fcntl
@@ -24,6 +23,8 @@ from raftcluster.transport.ports import Address
 Socket = socket.socket
 
 BACKLOG: Final = 128
+NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
+"""With this flag, sending to a peer that has gone causes no SIGPIPE."""
 _BIND_ADDRESS_NO_PORT: Final = 24
 """With this option of ip(7), `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
 _LISTENING: Final = "0A"
@@ -87,10 +88,9 @@ def reserve(host: str) -> Socket:
     return holder
 
 
-def peer_credentials(transport: asyncio.BaseTransport) -> tuple[int, int, int]:
+def peer_credentials(sock: Socket) -> tuple[int, int, int]:
     """Return the pid, uid and gid of the process that has connected to a Unix socket (SO_PEERCRED, unix(7))."""
     credentials = Struct("3i")
-    sock = transport.get_extra_info("socket")
     pid, uid, gid = credentials.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))
     return int(pid), int(uid), int(gid)
 
@@ -333,6 +333,19 @@ def send_datagram(path: str, data: bytes) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.settimeout(limits.NOTIFY_SECONDS)
         sender.sendto(data, path)
+
+
+def bind_unix(path: str) -> Socket:
+    """Return a non-blocking Unix socket at `path`, which does not listen yet. Raises `OSError`."""
+    listener = socket.socket(socket.AF_UNIX)
+    forks.release(listener.fileno())
+    try:
+        listener.setblocking(False)
+        listener.bind(path)
+    except OSError:
+        listener.close()
+        raise
+    return listener
 
 
 def remove_dead_socket(path: str) -> None:

@@ -13,6 +13,8 @@ from raftcluster.internal.former_names import load
 
 QUARANTINE_RELEASE: Final = defaults.RELEASE_ADDRESS
 QUARANTINE_STORE_BYTES: Final = defaults.QUARANTINE_BYTES
+WORKER_CALLS: Final = 64
+"""Nodes before release 0.5 refuse a connection's further calls that need a thread."""
 QUARANTINE_MISSED_SECONDS: Final = 86_400.0
 """Nothing has this limit any more."""
 SNAPSHOT_BYTES_PER_SECOND: Final = 256 * limits.KIB
@@ -125,9 +127,9 @@ _MOVED: Final = {
     "notifications.machine": "NOTIFICATIONS NOTIFICATION_BYTES NOTIFICATION_MAX_SECONDS NOTIFICATION_CONSUMERS",
     "objects.rows": "OBJECT_CHANGES OBJECT_CHANGE_BYTES OBJECT_SWEEP_ROWS OBJECT_PAGE_BYTES",
     "objects.upkeep": "OBJECT_UPKEEP_SECONDS",
-    "server.call_server": "START_RETRIES WORKER_CONNECTIONS WORKER_CALLS WORKER_THREADS WORKER_STREAMS",
+    "server.call_server": "START_RETRIES WORKER_CONNECTIONS WORKER_THREADS WORKER_STREAMS",
     "server.client_connection": "WORKER_ANSWER_SECONDS",
-    "server.service": "OPEN_FILES",
+    "server.open_files": "OPEN_FILES",
     "server.web.certificate": "WEB_PEM_BYTES",
     "server.web.routes": "WEB_STATUS_SECONDS WEB_OVERVIEW_SECONDS",
     "server.web.server": "WEB_CONNECTIONS WEB_REQUEST_BYTES WEB_IDLE_SECONDS WEB_CERTIFICATE_SECONDS",

@@ -11,6 +11,10 @@ share a frame.
              [1, "hello", minor, None]                  the client's release, for nodes since 0.5; it has no answer
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
+             [0, ERROR, {..., "facts": {...}}]          a refusal; one for too many connections has the facts
+
+A node since 0.5 takes frames of `limits.REQUEST_FRAME_BYTES`. Its answers to a worker have at most
+`limits.WORKER_FRAME_BYTES`, or `limits.FRAME_BYTES` after a "hello".
 
 A text with surrogates, such as an 8-bit address, is no valid msgpack. Arguments that have one are sent as the bytes of
 `codec.pack_with_surrogates`. A client that has done so may get values in that form, with WRAPPED added to their kind.
@@ -65,6 +69,8 @@ class FrameReader:
     def __init__(self, limit: int = limits.WORKER_FRAME_BYTES) -> None:
         self._buffer = bytearray()
         self._limit = limit
+        self.size = 0
+        """The length of the frame that `next` has just returned or waits for. It is 0 if that is not known yet."""
 
     @property
     def is_unfinished(self) -> bool:
@@ -79,10 +85,12 @@ class FrameReader:
         """Return the messages of the next complete frame, or None. After a `FrameError` the stream is unusable."""
         buffer = self._buffer
         if len(buffer) < LENGTH_BYTES:
+            self.size = 0
             return None
         size = int.from_bytes(buffer[:LENGTH_BYTES], "big")
         if size > self._limit:
             raise FrameError(f"{size} bytes where at most {self._limit} are allowed", subject="frame")
+        self.size = size
         end = LENGTH_BYTES + size
         if len(buffer) < end:
             return None
@@ -110,6 +118,11 @@ def frames(packed: Iterable[bytes]) -> Iterator[bytes]:
         size += len(each)
     if batch:
         yield framed(codec.join(batch))
+
+
+def frame_of_one(packed: bytes) -> bytes:
+    """Return the frame for a single packed message, at less cost than `frames`."""
+    return framed(b"\x91" + packed)  # This byte begins an array of one item.
 
 
 def framed(body: bytes) -> bytes:

@@ -21,6 +21,8 @@ LONGEST_RETRY_SECONDS: Final = 30.0
 """The pause after a defect grows no further than this."""
 STEADY_SECONDS: Final = 10.0
 """A part must work this long before its alarm ends. So a single defect is announced, and a frequent one only once."""
+REFUSAL_SECONDS: Final = 60.0
+"""The alarm about refused workers lasts this long after the last refusal."""
 
 log = logging.getLogger("raftcluster.background")
 
@@ -33,6 +35,8 @@ class Supervision:
     def __init__(self) -> None:
         self._failed: set[SupervisedPart] = set()
         self._lock = threading.Lock()
+        self._refusal = ""
+        self._refusal_ends = -math.inf
 
     @staticmethod
     def current() -> Supervision:
@@ -53,12 +57,22 @@ class Supervision:
         with self._lock:
             self._failed.add(part)
 
+    def note_refused_worker(self, text: str) -> None:
+        """Raise the alarm `workers-refused` for the next `REFUSAL_SECONDS`."""
+        self._refusal = text
+        self._refusal_ends = time.monotonic() + REFUSAL_SECONDS
+
     def troubles(self) -> dict[str, str]:
-        """Return the text of the alarm by its code, or nothing if all parts work."""
+        """Return the texts of the alarms by their codes, or nothing if all parts work."""
         with self._lock:
             texts = {part: text for part in self._failed if (text := part.trouble)}
             self._failed = set(texts)
-        return {"background": "; ".join(sorted(texts.values()))} if texts else {}
+        troubles = {}
+        if texts:
+            troubles["background"] = "; ".join(sorted(texts.values()))
+        if time.monotonic() < self._refusal_ends:
+            troubles["workers-refused"] = self._refusal
+        return troubles
 
 
 class SupervisedPart:

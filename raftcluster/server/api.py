@@ -107,7 +107,7 @@ def _changes(node: Any, *, machine: str) -> AsyncIteration[bool]:
 
 
 CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
-CALLS.add(Call("leaders.watch", api=Leaders.watch, is_stream=True))
+CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
 CALLS.add(Call("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows))
 

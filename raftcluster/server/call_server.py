@@ -5,7 +5,7 @@ from there, without a thread of its own. Its result comes back from the tick thr
 be pending. The reads and streams that have `Call.run_in_loop` are tasks of that loop. Every other call may wait, so it
 runs on one of a few threads, under the client's request id (`once`): a worker that lost its connection repeats the call
 with the same id, and it takes effect once. Every other stream has a thread while its client listens. A stream is at
-most `limits.WORKER_WINDOW` items ahead of the client.
+most `limits.WORKER_WINDOW` items ahead of the client. What finds no free thread waits in a `CallQueue`.
 
 The permissions of a socket say who may connect. Each `Call` says on which sockets it is offered.
 """
@@ -21,9 +21,9 @@ import logging
 import os
 import pwd
 import threading
-from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -59,34 +59,45 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.request_ids import check_request_id, ids_within
 from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.internal.waiting.aio import (
     AsyncIteration,
     LoopThread,
     Mailbox,
-    release_in_forks,
     repeat,
-    stop_listening,
 )
 from raftcluster.leases import machine as lease
-from raftcluster.server import access, admin, api
-from raftcluster.server.client_connection import ClientConnection
+from raftcluster.server import access, admin, api, open_files
+from raftcluster.server.call_queue import CallQueue
+from raftcluster.server.client_connection import ClientConnection, Traffic
+from raftcluster.server.config_cache import CacheKey, ConfigCache
 from raftcluster.transport import sockets
 
 START_RETRIES: Final = 30
 """A server tries its first call to its node so often, for about a minute, because the node may be catching up."""
 WORKER_CONNECTIONS: Final = 128
-"""A socket takes this many connections at once. A product has some dozens of worker processes."""
-WORKER_CALLS: Final = 64
-"""One connection may have this many unanswered calls that take a thread. Further ones are refused."""
+"""The worker socket takes this many connections in any case, and more as far as `open_files` allows."""
+BACKLOG: Final = 4_096
+"""This many clients may wait to be accepted. All workers of a host connect at once when their node returns."""
+ACCEPTS: Final = 64
+"""This many connections are accepted before the others get their turn."""
+REFUSED_CONNECTIONS: Final = 32
+"""This many refused connections stay open until their clients have read the reason."""
+UNSENT_BYTES: Final = 128 * limits.MIB
+"""When the unread answers of all clients exceed this size, those that do not read are disconnected early."""
+QUEUE_SECONDS: Final = 100.0
+"""A call without a deadline waits this long for a thread, which is less than its client waits."""
 WORKER_THREADS: Final = 16
 """This many threads execute the calls."""
 WORKER_STREAMS: Final = 64
-"""All workers together may have this many streams that take a thread."""
+"""All workers together may have this many streams that take a thread, and as many of the program's extensions."""
 WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
 """One connection may have this many streams in all, which leaves room for its calls."""
-
-
+LOOP_TASKS: Final = 65_536
+"""All clients together may have this many reads and streams that take no thread."""
 SWEEP_SECONDS: Final = 1.0
+
+_MORE_FILES: Final = "close some workers, or raise the node's limit of open files with LimitNOFILE= or ulimit -n"
 
 
 class OfferedCall(NamedTuple):
@@ -114,11 +125,13 @@ class CallServer:
     speaks_first = True
     """The node's facts are sent as soon as a client has connected."""
     frame_bytes = limits.WORKER_FRAME_BYTES
+    """The largest answer for a client that has not named its release."""
     streams = WORKER_STREAMS
     """The limit for all clients together."""
     connections = WORKER_CONNECTIONS
     threads = WORKER_THREADS
     """The number of threads that execute calls."""
+    _can_streams_wait = True
 
     def __init__(
         self,
@@ -140,12 +153,16 @@ class CallServer:
         self._log = logging.getLogger(f"raftcluster.{name}")
         self._connections: set[ClientConnection] = set()
         self._counts: Counter[str] = Counter()
-        self._facts_thread = ThreadPoolExecutor(1, thread_name_prefix=self._name)
-        self._threads = ThreadPoolExecutor(self.threads, thread_name_prefix=self._name)
-        self._local_threads = ThreadPoolExecutor(self.threads, thread_name_prefix=self._name)
-        """These execute the reads that need no quorum, which therefore never wait behind calls that do."""
+        self._refused: deque[ClientConnection] = deque()
+        # A host that waits for its cluster has a server, but no node yet.
+        self._supervision: Supervision = getattr(node, "supervision", Supervision())
+        self._cache = ConfigCache(getattr(node, "_change_count", None))
+        self._facts_thread = ThreadPool(1, self._name)
+        self._threads = ThreadPool(2 * self.threads, self._name)
+        """Half of these are for the reads that need no quorum, which therefore never wait behind calls that do."""
         self._signatures: dict[str, inspect.Signature] = {}
-        self._streaming = 0
+        self._valid_names: dict[str, frozenset[str]] = {}
+        """The names of the arguments with which each call was last made. They need not be checked again."""
         self._tasks: set[asyncio.Task[None]] = set()
         """The loop keeps its tasks only weakly."""
         self._last_result = object()
@@ -163,14 +180,11 @@ class CallServer:
             MissingPrivilege: This user may not create the socket, or not give it to the group.
             Refusal: The socket cannot be created for another reason, or the group does not exist.
         """
-        # A host that waits for its cluster has a server, but no node yet.
-        supervision = getattr(self._node, "supervision", Supervision())
-        with supervision.adopting():
+        with self._supervision.adopting():
             thread = LoopThread(self._name)
-        self._mailbox = Mailbox(thread.loop, self._on_answer)
         try:
             self.about = self._first_facts()
-            with supervision.adopting():
+            with self._supervision.adopting():
                 thread.run(self._open(thread.loop))
         except (OSError, KeyError) as error:
             thread.close()
@@ -201,7 +215,7 @@ class CallServer:
             self._thread = None
             thread.run(self._shut())
             thread.close()
-            for pool in (self._threads, self._local_threads, self._facts_thread):
+            for pool in (self._threads, self._facts_thread):
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
@@ -241,14 +255,21 @@ class CallServer:
                 self._counts[shortcut.counter] += 1
                 self._take_shortcut(connection, message, shortcut, offered.owner)
                 return
+            key = self._cache.key(message)
+            if key is not None and (packed := self._cache.get(key)) is not None:
+                self._counts["calls"] += 1
+                connection.send_result(message.number, packed)
+                return
             work = self._bind(offered, message, connection)
             self._counts["streams" if offered.call.is_stream else "calls"] += 1
-            if offered.call.run_in_loop is not None:
-                (self._stream_in_loop if offered.call.is_stream else self._read_in_loop)(connection, message, work)
-            elif offered.call.is_stream:
-                self._stream(connection, message, work)
+            if offered.call.is_stream:
+                (self._stream_in_loop if offered.call.run_in_loop else self._stream)(connection, message, work)
+            elif offered.call.run_in_loop is not None:
+                self._read_in_loop(connection, message, work, key)
+            elif message.method == "propose":
+                self._propose(connection, message, work)
             else:
-                (self._propose if message.method == "propose" else self._submit)(connection, message, work)
+                self._submit(connection, message, work, key)
         except RaftclusterError as error:
             connection.send(message.number, ERROR, describe(error))
 
@@ -275,7 +296,7 @@ class CallServer:
         remedy = "use a client of this version, administrators the control socket"
         return Rejected(f"there is no method {name} here", subject=name, remedy=remedy)
 
-    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[[], Any]:
+    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
         """Return the call with its arguments, to be executed later. Raises `Rejected` for wrong ones."""
         call = offered.call
         arguments = message.arguments
@@ -288,7 +309,9 @@ class CallServer:
         if "author" in signature.parameters:
             arguments = {**arguments, "author": self._recorded_author(connection, arguments.get("author"))}
         try:
-            signature.bind(**arguments)
+            if arguments.keys() != self._valid_names.get(call.name):
+                signature.bind(**arguments)
+                self._valid_names[call.name] = frozenset(arguments)
         except TypeError as error:
             raise Rejected(f"{call.name}: {error}", subject=call.name, remedy="use a client of this version") from error
         return (
@@ -328,9 +351,11 @@ class CallServer:
     ) -> None:
         """Send what the mailbox has brought: the result or error of a shortcut, or else an `_Answer`."""
         if shortcut is None:
-            connection.calls -= result.ends_call
-            self._streaming -= result.ends_stream
             connection.send(number, result.kind, result.value)
+            if result.frees is not None:
+                result.frees.on_end()
+            if result.key is not None:
+                self._cache.put(result.key, result.value)
         elif error is not None:
             connection.send(number, ERROR, describe(error))
         else:
@@ -346,45 +371,52 @@ class CallServer:
 
         self._run(message.method, lambda: work()(on_result, id=message.id))
 
-    def _submit(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Value]) -> None:
-        if connection.calls >= WORKER_CALLS:
-            raise Unavailable(f"more than {WORKER_CALLS} calls of one client", subject=message.method)
-        connection.calls += 1
-        with contextlib.suppress(RuntimeError):  # Without a new thread, the call waits for an existing one.
-            is_read = not self._calls[message.method].call.draws_id
-            is_local = is_read and message.arguments.get("consistency", "local") == "local"
-            (self._local_threads if is_local else self._threads).submit(self._execute, connection, message, work)
+    def _submit(
+        self, connection: ClientConnection, message: CallRequest, work: Callable[..., Value], key: CacheKey | None
+    ) -> None:
+        call = self._calls[message.method].call
+        is_local = not call.draws_id and message.arguments.get("consistency", "local") == "local"
+        queue = self._queues.local_reads if is_local else self._queues.calls
+        deadline = _deadline(call, message)
 
-    def _execute(self, connection: ClientConnection, message: CallRequest, call: Callable[[], Value]) -> None:
-        """Execute a call and post its answer. This runs on a thread of the pool."""
-        try:
-            if message.id is not None:
-                check_request_id(message.id)
-            with ids_within(message.id, "socket"):
-                answer = _Answer(VALUE, self._run(message.method, lambda: plain(call())), ends_call=True)
-        except RaftclusterError as error:
-            answer = _Answer(ERROR, describe(error), ends_call=True)
-        self._post(connection, message.number, answer)
+        def execute(waited: float) -> None:
+            shortened = {"deadline": deadline - waited} if waited and deadline and call.takes_deadline else {}
+            try:
+                if message.id is not None:
+                    check_request_id(message.id)
+                with ids_within(message.id, "socket"):
+                    answer = _Answer(VALUE, self._run(message.method, lambda: plain(work(**shortened))), queue, key)
+            except RaftclusterError as error:
+                answer = _Answer(ERROR, describe(error), queue)
+            self._post(connection, message.number, answer)
+
+        def begin(waited: float) -> None:
+            self._threads.submit(execute, waited)
+
+        queue.add(connection, message, begin, deadline or QUEUE_SECONDS)
 
     def _run(self, name: str, work: Callable[[], Any]) -> Any:
         """Return the result of `work`, which belongs to the call `name`."""
-        with self._reporting_defects(name):
-            return work()
-
-    @contextlib.contextmanager
-    def _reporting_defects(self, name: str) -> Iterator[None]:
-        """Log an unexpected exception in the block, and raise a `RaftclusterError` in its place."""
         try:
-            yield
+            return work()
         except RaftclusterError:
             raise
-        except Exception as error:
-            self._log.exception("call %s failed", name)
-            raise RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more") from error
+        except BaseException as error:  # Even after `sys.exit` in an extension, the call's place must be passed on.
+            raise self._defect(name, error) from error
 
-    def _read_in_loop(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
+    def _defect(self, name: str, error: BaseException) -> RaftclusterError:
+        """Log an unexpected exception of the call `name`, and return the error for the client."""
+        self._log.error("call %s failed", name, exc_info=error)
+        return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
+
+    def _read_in_loop(
+        self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any], key: CacheKey | None
+    ) -> None:
         async def read() -> None:
-            connection.send(message.number, VALUE, plain(await work()))
+            value = plain(await work())
+            connection.send(message.number, VALUE, value)
+            if key is not None:
+                self._cache.put(key, value)
 
         self._start_task(connection, message, read)
 
@@ -400,61 +432,105 @@ class CallServer:
         self, connection: ClientConnection, message: CallRequest, answer: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
         """Run `answer` as a task, and send the client an error that it raises."""
+        if len(self._tasks) >= LOOP_TASKS:
+            raise Unavailable(f"more than {LOOP_TASKS} reads and streams", subject=message.method, remedy="end some")
 
         async def run() -> None:
             try:
-                with self._reporting_defects(message.method):
-                    await answer()
+                await answer()
             except RaftclusterError as error:
                 connection.send(message.number, ERROR, describe(error))
+            except Exception as error:  # noqa: BLE001 - It is logged.
+                connection.send(message.number, ERROR, describe(self._defect(message.method, error)))
 
         task = self._loop.create_task(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def _stream(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
-        if self._streaming >= self.streams:
+        call = self._calls[message.method].call
+        # A stream of the program's extensions may be endless, and must not keep the library's listings waiting.
+        queue = self._queues.other_streams if call.api is None else self._queues.streams
+        if not self._can_streams_wait and queue.running >= self.streams:
             raise Unavailable(f"more than {self.streams} streams", subject=message.method, remedy="end some")
-        stream = _ServedStream(
-            partial(self._run, message.method),
-            work,
-            partial(self._post, connection, message.number),
-        )
-        thread = threading.Thread(target=stream.run, name=f"{self._name}-stream", daemon=True)
-        try:
-            thread.start()
-        except RuntimeError as error:
-            raise Unavailable(f"{message.method}: {error}", subject=self.path, remedy="ask again") from error
-        connection.streams[message.number] = stream.on_read  # Its first item comes later, through the mailbox.
-        self._streaming += 1
+
+        def on_read_while_waiting(count: int) -> None:
+            if count == 0 and queue.withdraw(connection, message.number):
+                connection.send(message.number, END, None)
+
+        def begin(waited: float) -> None:
+            send = partial(self._post, connection, message.number)
+            stream = _ServedStream(partial(self._run, message.method), work, send, queue)
+            threading.Thread(target=stream.run, name=f"{self._name}-stream", daemon=True).start()
+            connection.streams[message.number] = stream.on_read  # Its first item comes later, through the mailbox.
+
+        connection.streams[message.number] = on_read_while_waiting
+        queue.add(connection, message, begin, _deadline(call, message) or QUEUE_SECONDS)
+
+    def _advance_queues(self) -> None:
+        for queue in self._queues:
+            queue.advance()
+
+    def _accept(self) -> None:
+        """Accept waiting clients one by one, so that a flood of them cannot use up the descriptors."""
+        for _ in range(ACCEPTS):
+            try:
+                sock, _ = self._listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                self._on_failed_accept(f"cannot accept a connection: {error.strerror}")
+                self._loop.remove_reader(self._listener.fileno())  # The next sweep tries again.
+                return
+            if len(self._connections) >= WORKER_CONNECTIONS:
+                sock = open_files.beyond_select(sock)
+            connection = ClientConnection(self, self._traffic, sock)
+            connection.start()
+            if connection.is_refused:
+                self._connections.discard(connection)
+                self._refused.append(connection)
+                if len(self._refused) > REFUSED_CONNECTIONS:
+                    self._refused.popleft().close()
+
+    def _on_failed_accept(self, text: str) -> None:
+        self.trouble("refused", text)
 
     async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self._traffic = Traffic(self._advance_queues)
+        self._mailbox = Mailbox(loop, self._on_answer, self._traffic.run_steps)
+        self._queues = _Queues(
+            calls=CallQueue(self.threads, "calls"),
+            local_reads=CallQueue(self.threads, "local reads"),
+            streams=CallQueue(self.streams, "streams"),
+            other_streams=CallQueue(self.streams, "streams"),
+        )
         group = grp.getgrnam(self._group).gr_gid if isinstance(self._group, str) else self._group
         sockets.remove_dead_socket(self.path)
-        make = partial(ClientConnection, self, loop.time)
-        backlog = self.connections
-        self._server = await loop.create_unix_server(make, self.path, backlog=backlog, start_serving=False)
-        release_in_forks(self._server)
+        self._listener = sockets.bind_unix(self.path)
         try:
             if group is not None:
                 os.chown(self.path, -1, group)
             os.chmod(self.path, 0o600 if group is None else 0o660)
         except OSError as error:
-            self._server.close()
+            self._listener.close()
             os.unlink(self.path)
             if isinstance(error, PermissionError) and group is not None:
                 user = _user_name(os.geteuid())
                 text = f"cannot give {self.path} to the group {self._group}: {user} is not in it"
                 raise MissingPrivilege(text, subject=self.path, remedy=f"usermod -aG {self._group} {user}") from error
             raise
-        await self._server.start_serving()
+        self._listener.listen(BACKLOG)
+        loop.add_reader(self._listener.fileno(), self._accept)
         self._sweeper = loop.create_task(repeat(self._name, self._sweep, SWEEP_SECONDS))
 
     async def _sweep(self) -> None:
         """Disconnect overdue clients, and send changed facts to the others."""
+        self._loop.add_reader(self._listener.fileno(), self._accept)
+        now = time.monotonic()
+        is_pressed = sum(len(connection.unsent) for connection in self._connections) > UNSENT_BYTES
         for connection in list(self._connections):
-            if reason := connection.overdue(self._loop.time()):
+            if reason := connection.overdue(now, is_pressed=is_pressed):
                 self.trouble("overdue", f"process {connection.process} {reason}; it is disconnected")
                 connection.close()
         try:
@@ -463,21 +539,22 @@ class CallServer:
             return
         if about != self.about:
             self.about = about
-            for connection in self._connections:
+            for connection in list(self._connections):
                 connection.send(0, ITEM, about)
 
     async def _shut(self) -> None:
         self._sweeper.cancel()
-        await stop_listening(self._server)
+        self._loop.remove_reader(self._listener.fileno())
+        self._listener.close()
+        for queue in self._queues:
+            queue.close()
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self._socket_path)
         for connection in list(self._connections):
             connection.finish()
         await asyncio.sleep(0)
-        for connection in list(self._connections):
+        for connection in (*self._connections, *self._refused):
             connection.close()
-        while self._connections:
-            await asyncio.sleep(0)
 
 
 class ControlServer(CallServer):
@@ -488,6 +565,7 @@ class ControlServer(CallServer):
     streams = 16
     connections = 64
     threads = 8
+    _can_streams_wait = False  # An administrator's streams last long, so a further one is refused at once.
 
     def __init__(
         self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
@@ -547,13 +625,13 @@ class GroupServer(ControlServer):
             raise MissingPrivilege(text, subject=message.method, remedy="run it with sudo")
         return offered
 
-    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[[], Any]:
+    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
         if isinstance(message.arguments, dict):
             message.arguments.pop("author", None)
         work = super()._bind(offered, message, connection)
         redact = offered.call.redact
         if self._right == "read" and redact is not None:
-            return lambda: redact(work())
+            return lambda **changed: redact(work(**changed))
         return work
 
 
@@ -599,7 +677,7 @@ class WorkerServer(CallServer):
     def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
         """Refuse the users who have no access, too."""
         if self._users is None or connection.user in self._users:
-            return super().refusal(connection)
+            return self._lack_of_room(connection)
         text = f"user {connection.user} may not ask this node"
         self.trouble("refused", text)
         return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
@@ -607,6 +685,38 @@ class WorkerServer(CallServer):
     def author(self, connection: ClientConnection) -> str:
         """Return the client's user id."""
         return f"uid {connection.user}"
+
+    def _lack_of_room(self, connection: ClientConnection) -> Unavailable | None:
+        """Return the error for a connection that is one too many, or None."""
+        count = len(self._connections)
+        if count <= self.connections:
+            return None
+        text = f"more than {count - 1} connections of workers; the newest is refused"
+        if self.connections != WORKER_CONNECTIONS:  # The program has set a limit of its own.
+            return self._alarmed(text, "close some workers, or raise WorkerServer.connections")
+        if not open_files.has_room(count, connection.descriptor):
+            open_files.raise_file_limit()  # The limit of an embedding program is left alone until this is needed.
+        if open_files.has_room(count, connection.descriptor):
+            return None
+        return self._alarmed(f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES)
+
+    def _on_failed_accept(self, text: str) -> None:
+        self._alarmed(text, _MORE_FILES)
+
+    def _alarmed(self, text: str, remedy: str) -> Unavailable:
+        """Raise the alarm about a refused worker, and return the error for that worker."""
+        error = Unavailable(text, subject=self.path, remedy=remedy)
+        self.trouble("refused", str(error))
+        self._supervision.note_refused_worker(str(error))
+        return error
+
+
+def _deadline(call: Call, message: CallRequest) -> float | None:
+    """Return the seconds within which the client needs the answer, if they are known."""
+    given = message.arguments.get("deadline")
+    if call.repeatable and type(given) in (int, float) and given > 0:
+        return float(given)
+    return call.seconds
 
 
 def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Value) -> Value:
@@ -624,19 +734,35 @@ class _Answer(NamedTuple):
 
     kind: int
     value: Value
-    ends_call: bool = False
-    ends_stream: bool = False
+    frees: CallQueue | None = None
+    """The queue in which a place becomes free, because this is the last message of a call."""
+    key: CacheKey | None = None
+    """The key under which the value is to be kept."""
+
+
+class _Queues(NamedTuple):
+    """The queues of a socket. A call in one never waits for those in another."""
+
+    calls: CallQueue
+    local_reads: CallQueue
+    streams: CallQueue
+    other_streams: CallQueue
 
 
 class _ServedStream:
     """A thread that iterates for a client, at most `WORKER_WINDOW` items ahead of it."""
 
     def __init__(
-        self, call: Callable[[Callable[[], Any]], Any], work: Callable[[], Any], send: Callable[[_Answer], None]
+        self,
+        call: Callable[[Callable[[], Any]], Any],
+        work: Callable[[], Any],
+        send: Callable[[_Answer], None],
+        queue: CallQueue,
     ) -> None:
         """`work` opens the stream; it and each step are executed by `call`."""
         self._call = call
         self._work = work
+        self._queue = queue
         self._send = send
         self._window = threading.Semaphore(limits.WORKER_WINDOW)
         self._unread = 0
@@ -660,22 +786,22 @@ class _ServedStream:
         try:
             found = self._call(self._work)
             is_closable = hasattr(found, "__next__") and hasattr(found, "close") and not inspect.isgenerator(found)
-            items = found if is_closable else Items(found)
+            items = found if is_closable else self._call(partial(Items, found))
             with self._lock:
                 self._items = items
             while True:
                 self._window.acquire()
                 if self._is_cancelled:
                     items.close()
-                item = self._call(lambda: next(items, None))
+                item = self._call(lambda: plain(next(items, None)))
                 if item is None:
                     break
                 with self._lock:
                     self._unread += 1
-                self._send(_Answer(ITEM, plain(item)))
-            self._send(_Answer(END, None, ends_stream=True))
+                self._send(_Answer(ITEM, item))
+            self._send(_Answer(END, None, self._queue))
         except RaftclusterError as error:
-            self._send(_Answer(ERROR, describe(error), ends_stream=True))
+            self._send(_Answer(ERROR, describe(error), self._queue))
 
 
 class _LoopStream:

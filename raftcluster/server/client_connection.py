@@ -5,11 +5,16 @@
 2. Answers that are ready at the same time share a frame and a write.
 3. A malformed or incomplete frame, and a client that does not read, end the connection. Its streams end; its calls are
    still executed.
+4. An idle connection has no buffer. The large frames that are arriving on all connections have a common limit.
+
+The socket is used without a transport of asyncio, which costs more for each call and for each connection.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -18,25 +23,32 @@ from raftcluster.calls.protocol import (
     CANCEL,
     END,
     ERROR,
+    HELLO,
     ITEM,
     MORE,
     VALUE,
     CallRequest,
     FrameReader,
     describe,
+    frame_of_one,
     frames,
     packed_answer,
     packed_result,
     request,
 )
-from raftcluster.codec import Value
-from raftcluster.errors import FrameError, RaftclusterError
-from raftcluster.internal import limits
-from raftcluster.internal.waiting.aio import Receiver, release_in_forks
+from raftcluster.codec import Value, unpack
+from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
+from raftcluster.internal import forks, limits
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
 """Once its buffer is full, a worker must read answers within this time."""
+READ_BYTES: Final = 32 * limits.KIB
+"""This much is read from one connection before the others get their turn. A longer frame counts as large."""
+ARRIVING_BYTES: Final = 128 * limits.MIB
+"""The large frames that are being read may together have this size. Further ones wait in their sockets."""
+
+log = logging.getLogger("raftcluster.workers")
 
 
 class Server(Protocol):
@@ -53,79 +65,106 @@ class Server(Protocol):
     def trouble(self, kind: str, message: str) -> None: ...
 
 
-class ClientConnection(Receiver):
+class Traffic:
+    """What the connections of one socket share. Only the loop's thread may use it."""
+
+    def __init__(self, on_drained: Callable[[], None]) -> None:
+        """`on_drained` is called when a client that had fallen behind has taken all its answers, or has gone."""
+        self.on_drained = on_drained
+        self.loop = asyncio.get_running_loop()
+        self.buffer = memoryview(bytearray(READ_BYTES))
+        self._steps: list[Callable[[], None]] = []
+        self._large_frames: dict[ClientConnection, int] = {}
+        """The sizes of the large frames that are being read."""
+        self._waiting_frames: dict[ClientConnection, int] = {}
+
+    def soon(self, step: Callable[[], None]) -> None:
+        """Run `step` once all sockets that are ready have been read.
+
+        Each read and write lets the tick thread run. If calls were submitted between them, it would make a log entry
+        for every few calls.
+        """
+        if not self._steps:
+            self.loop.call_soon(self.run_steps)
+        self._steps.append(step)
+
+    def run_steps(self) -> None:
+        """Run the steps of `soon` now, with those that they add."""
+        for step in self._steps:
+            try:
+                step()
+            except Exception:  # The other connections must still be served.
+                log.exception("a client's connection failed")
+        self._steps.clear()
+
+    def may_read(self, connection: ClientConnection, size: int) -> bool:
+        """Return True if there is room for this large frame. Otherwise the connection proceeds once there is."""
+        if connection not in self._large_frames:
+            self._waiting_frames[connection] = size
+            self._admit_frames()
+        return connection in self._large_frames
+
+    def end_frame(self, connection: ClientConnection) -> None:
+        """Pass on the room of the connection's large frame, if it has one."""
+        self._large_frames.pop(connection, None)
+        self._waiting_frames.pop(connection, None)
+        self._admit_frames()
+
+    def _admit_frames(self) -> None:
+        while self._waiting_frames and sum(self._large_frames.values()) < ARRIVING_BYTES:
+            connection = next(iter(self._waiting_frames))
+            self._large_frames[connection] = self._waiting_frames.pop(connection)
+            self.soon(connection.proceed)
+
+
+class ClientConnection:
     """The connection of one client. Only the loop's thread may use it."""
 
-    def __init__(self, server: Server, clock: Callable[[], float]) -> None:
-        super().__init__()
-        self.user = -1
-        """The user id of the client's process."""
-        self.process = -1
+    def __init__(self, server: Server, traffic: Traffic, sock: sockets.Socket) -> None:
+        self.descriptor = sock.fileno()
+        self.process, self.user, _ = sockets.peer_credentials(sock)
         self.takes_surrogates = False
         """True once the client has sent a text with surrogates. It can then read one, too."""
-        self.calls = 0
-        """The number of unanswered calls that need a thread."""
+        self.request_bytes = 0
+        """The average size of the requests in the last frame."""
+        self.unsent = bytearray()
+        """The part of the answers that the socket has not taken, because the client does not read."""
+        self.is_refused = False
         self.streams: dict[int, Callable[[int], None]] = {}
         """Each stream's function, by its number. It gets the count of items that the client has read, or 0 to end."""
         self._server = server
-        self._clock = clock
-        self._reader = FrameReader(server.frame_bytes)
-        self._transport: asyncio.Transport | None = None
-        self._loop = asyncio.get_running_loop()
+        self._traffic = traffic
+        self._socket = sock
+        self._reader = FrameReader(max(server.frame_bytes, limits.REQUEST_FRAME_BYTES))
+        self._answer_bytes = server.frame_bytes
+        """The largest frame that the client takes."""
         self._pending: set[int] = set()
         self._out: list[bytes] = []
-        self._is_paused = False
-        self._is_blocked = False
+        self._is_paused = True
+        self._is_finishing = False
+        self._is_closed = False
         self._is_greeted = False
-        self._since = clock()
+        self._since = time.monotonic()
         """The time at which the connection or the current frame began, or the client stopped reading."""
         self._is_0_1 = False
         """The client is of the earliest build of 0.1: see `control_protocol_0_1`."""
         self._unread = 0
         """The number of items that such a client has not read. It does not send MORE."""
 
-    # ---- asyncio's callbacks
+    # ---- For the server
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-        release_in_forks(transport)
-        transport.set_write_buffer_limits(0)  # Any unread byte counts as a client that does not read.
-        self.process, self.user, _ = sockets.peer_credentials(transport)
+    def start(self) -> None:
+        """Begin to serve the client, or refuse it."""
+        forks.release(self.descriptor)
+        self._socket.setblocking(False)
+        self._pause(False)
         self._server.opened(self)
         if self._server.speaks_first:
             self._greet()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-        for on_read in list(self.streams.values()):
-            on_read(0)
-        self.streams.clear()
-        self._server.closed(self)
-
-    def data_received(self, data: bytes | memoryview) -> None:
-        if not self._reader.is_unfinished:
-            self._since = self._clock()
-        self._reader.feed(data)
-        self._proceed()
-
-    def pause_writing(self) -> None:
-        self._is_blocked = True
-        self._since = self._clock()
-        self._pause(True)
-
-    def resume_writing(self) -> None:
-        self._is_blocked = False
-        for on_read in self.streams.values() if self._unread else ():
-            on_read(self._unread)
-        self._unread = 0
-        self._proceed()
-
-    # ---- For the server
-
-    def overdue(self, now: float) -> str | None:
-        """Return the reason to disconnect the client, or None."""
-        if self._is_blocked and now > self._since + WORKER_ANSWER_SECONDS:
+    def overdue(self, now: float, *, is_pressed: bool) -> str | None:
+        """Return the reason to disconnect the client, or None. `is_pressed` says that unread answers fill memory."""
+        if self.unsent and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
             return "does not read its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:
             return "does not end its frame"
@@ -141,25 +180,120 @@ class ClientConnection(Receiver):
         if self._is_0_1:
             self._send_0_1(number, kind, value)
         else:
-            self._send(packed_answer(number, kind, value, self._server.frame_bytes, may_wrap=self.takes_surrogates))
+            self._send(packed_answer(number, kind, value, self._answer_bytes, may_wrap=self.takes_surrogates))
 
     def send_result(self, number: int, packed: bytes) -> None:
         """Send a VALUE that is packed already."""
+        if self._is_0_1:
+            self.send(number, VALUE, unpack(packed))
+            return
         self._pending.discard(number)
         self._send(packed_result(number, packed))
 
     def close(self) -> None:
-        """Disconnect at once."""
-        if self._transport is not None:
-            self._transport.abort()
+        """Disconnect at once. A second call does nothing."""
+        if self._is_closed:
+            return
+        self._pause(True)
+        self._is_closed = True
+        self._is_finishing = True
+        if self.unsent:
+            self._traffic.loop.remove_writer(self.descriptor)
+            self.unsent.clear()
+            self._traffic.soon(self._traffic.on_drained)
+        self._socket.close()
+        self._traffic.end_frame(self)
+        self._server.closed(self)
+        for on_read in list(self.streams.values()):
+            try:
+                on_read(0)
+            except Exception:  # It may be the code of an extension.
+                log.exception("a stream could not be closed")
+        self.streams.clear()
 
     def finish(self) -> None:
         """Disconnect after all messages are sent."""
         self._flush()
-        if self._transport is not None:
-            self._transport.close()
+        self._is_finishing = True
+        self._pause(True)
+        if not self.unsent:
+            self.close()
 
-    # ---- Inside
+    # ---- Reading
+
+    def _on_readable(self) -> None:
+        buffer = self._traffic.buffer
+        try:
+            count = self._socket.recv_into(buffer)
+        except BlockingIOError:
+            return
+        except OSError:
+            count = 0
+        if not count:
+            self.finish()
+        elif not self.is_refused:
+            if not self._reader.is_unfinished:
+                self._since = time.monotonic()
+            self._reader.feed(buffer[:count])
+            self._traffic.soon(self.proceed)
+
+    def proceed(self) -> None:
+        """Start the calls that have arrived, and read on as far as the limits allow."""
+        reader = self._reader
+        try:
+            while not self._is_finishing and not self.unsent and len(self._pending) < limits.WORKER_PENDING:
+                messages = reader.next()
+                if messages is None:
+                    self._pause(reader.size > READ_BYTES and not self._traffic.may_read(self, reader.size))
+                    return
+                if reader.size > READ_BYTES:
+                    self._traffic.end_frame(self)
+                self.request_bytes = reader.size // (len(messages) or 1)
+                self._on_frame(messages)
+        except FrameError as error:
+            self._server.trouble("malformed", f"process {self.process}: {error.message}; it is disconnected")
+            self.send(0, ERROR, describe(error))
+            self.finish()
+        except Exception:
+            self.close()  # The client would wait in vain for the answers to the rest of its frame.
+            raise
+        self._pause(True)
+
+    def _on_frame(self, messages: list[Value]) -> None:
+        self._since = time.monotonic()
+        if not self._is_greeted:
+            if control_protocol_0_1.is_request(messages):
+                self._is_0_1 = True
+                messages = [[1, *messages, None]]
+            self._greet()
+        if not self.is_refused:
+            for each in messages:
+                self._on_request(request(each))
+
+    def _on_request(self, message: CallRequest) -> None:
+        if message.method in (MORE, CANCEL):
+            if (on_read := self.streams.get(message.number)) is not None:
+                count = message.arguments
+                on_read(count if message.method == MORE and type(count) is int and count > 0 else 0)
+        elif message.method == HELLO and type(message.arguments) is int:  # An extension's call may have that name.
+            self._answer_bytes = max(self._answer_bytes, limits.FRAME_BYTES)
+        elif message.number in self._pending:
+            raise FrameError("a number is used twice", subject="frame")
+        else:
+            self._pending.add(message.number)
+            self._server.asked(self, message)
+
+    def _pause(self, pause: bool) -> None:
+        if pause == self._is_paused:
+            return
+        self._is_paused = pause
+        if pause:
+            self._traffic.loop.remove_reader(self.descriptor)
+        else:
+            self._since = time.monotonic()
+            self._traffic.loop.add_reader(self.descriptor, self._on_readable)
+
+    # ---- Writing
 
     def _greet(self) -> None:
         """Send the node's facts, or the reason for a refusal."""
@@ -170,73 +304,75 @@ class ClientConnection(Receiver):
             self.send(0, ITEM, self._server.about)
 
     def _refuse(self, error: RaftclusterError) -> None:
-        self.send(0, ERROR, describe(error))
-        self.finish()
+        self.is_refused = True
+        described = describe(error)
+        if not isinstance(error, MissingPrivilege):
+            described["facts"] = self._server.about  # They tell a worker what to do without the node.
+        self.send(0, ERROR, described)
+        if self._server.speaks_first:
+            # The server closes it later. A client whose first write fails would not read the reason.
+            self._flush()
+            sockets.finish_sending(self._socket)
+        else:
+            self.finish()
 
     def _send_0_1(self, number: int, kind: int, value: Value) -> None:
-        if self._transport is None:
-            return
-        self._transport.write(control_protocol_0_1.answer(number, kind, value, self._server.frame_bytes))
+        self._write(control_protocol_0_1.answer(number, kind, value, self._answer_bytes))
         if kind != ITEM:
             self.finish()
-        elif self._is_blocked:
+        elif self.unsent:
             self._unread += 1
-        else:
+        elif not self._is_closed:
             self.streams[number](1)
 
     def _send(self, packed: bytes) -> None:
-        if self._transport is None:
-            return
         if not self._out:
-            self._loop.call_soon(self._flush)
+            self._traffic.soon(self._flush)
         self._out.append(packed)
-        if self._is_paused and not self._is_blocked and len(self._pending) <= limits.WORKER_PENDING // 2:
-            self._loop.call_soon(self._proceed)
-
-    def _proceed(self) -> None:
-        """Read and start calls, as far as the limits allow."""
-        try:
-            while self._is_open() and not self._is_blocked and len(self._pending) < limits.WORKER_PENDING:
-                messages = self._reader.next()
-                if messages is None:
-                    self._pause(False)
-                    return
-                self._since = self._clock()
-                if not self._is_greeted:
-                    if control_protocol_0_1.is_request(messages):
-                        self._is_0_1 = True
-                        messages = [[1, *messages, None]]
-                    self._greet()
-                for each in messages:
-                    self._on_request(request(each))
-        except FrameError as error:
-            self._server.trouble("malformed", f"process {self.process}: {error.message}; it is disconnected")
-            self._refuse(error)
-            return
-        self._pause(True)
-
-    def _on_request(self, message: CallRequest) -> None:
-        if message.method in (MORE, CANCEL):
-            if (on_read := self.streams.get(message.number)) is not None:
-                count = message.arguments
-                on_read(count if message.method == MORE and type(count) is int and count > 0 else 0)
-            return
-        if message.number in self._pending:
-            raise FrameError("a number is used twice", subject="frame")
-        self._pending.add(message.number)
-        self._server.asked(self, message)
-
-    def _is_open(self) -> bool:
-        return self._transport is not None and not self._transport.is_closing()
-
-    def _pause(self, pause: bool) -> None:
-        if self._transport is None or self._transport.is_closing() or pause == self._is_paused:
-            return
-        self._is_paused = pause
-        self._transport.pause_reading() if pause else self._transport.resume_reading()
 
     def _flush(self) -> None:
         out = self._out
+        if not out:
+            return
         self._out = []
-        if self._transport is not None and out:
-            self._transport.writelines(list(frames(out)))
+        self._write(frame_of_one(out[0]) if len(out) == 1 else b"".join(frames(out)))
+        if self._is_paused and len(self._pending) <= limits.WORKER_PENDING // 2:
+            self._traffic.soon(self.proceed)
+
+    def _write(self, data: bytes) -> None:
+        if self._is_finishing:
+            return
+        if self.unsent:
+            self.unsent += data
+            return
+        count = self._try_to_send(data)
+        if count < len(data) and not self._is_closed:
+            self.unsent += memoryview(data)[count:]
+            self._since = time.monotonic()
+            self._pause(True)
+            self._traffic.loop.add_writer(self.descriptor, self._on_writable)
+
+    def _try_to_send(self, data: bytes | bytearray) -> int:
+        """Return the number of bytes that the socket has taken. If the client has gone, close the connection."""
+        try:
+            return self._socket.send(data, sockets.NO_SIGNAL)
+        except BlockingIOError:
+            return 0
+        except OSError:
+            self.close()
+            return 0
+
+    def _on_writable(self) -> None:
+        del self.unsent[: self._try_to_send(self.unsent)]
+        if self.unsent or self._is_closed:
+            return
+        self._traffic.loop.remove_writer(self.descriptor)
+        self._traffic.on_drained()
+        if self._is_finishing:
+            self.close()
+            return
+        if self._unread:
+            for on_read in list(self.streams.values()):
+                on_read(self._unread)
+            self._unread = 0
+        self.proceed()

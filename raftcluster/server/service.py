@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import math
 import os
-import resource
 import sys
 import time
 from abc import ABC, abstractmethod
@@ -26,16 +25,13 @@ from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import CallServer, ControlServer, GroupServer, WorkerServer
+from raftcluster.server.open_files import raise_file_limit
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.waiting import WaitingServer
 from raftcluster.status import NodeStatus, OptionalStatus
 
 if TYPE_CHECKING:
     from raftcluster.server.web.server import WebServer
-
-OPEN_FILES: Final = 65_536
-"""A service asks the system for this many open files."""
-
 
 log = logging.getLogger("raftcluster.service")
 
@@ -103,7 +99,7 @@ class CoreService(ABC, Generic[NodeT]):
             self._mark.write()
         with ExitStack() as starting:
             if self._is_dedicated:
-                _raise_file_limit()
+                raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
             probes = starting.enter_context(ExitStack())
@@ -264,9 +260,3 @@ def _needing_web_extra() -> Iterator[None]:
     except ModuleNotFoundError as error:
         remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
         raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error
-
-
-def _raise_file_limit() -> None:
-    """Raise this process's limit of open files as far as it may."""
-    files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, min(hard, OPEN_FILES)), hard))

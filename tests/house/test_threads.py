@@ -18,6 +18,7 @@ BY_HAND = [
     ("raftcluster/internal/waiting/call_threads.py", "The task that waits gets the error."),
     ("raftcluster/internal/reading.py", ONE_REQUEST),
     ("raftcluster/internal/supervision.py", "This makes the supervised threads."),
+    ("raftcluster/internal/thread_pool.py", "Whoever waits for the result gets the error."),
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
     ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
     ("raftcluster/lifecycle/forming/empty_host.py", ONE_REQUEST),

@@ -248,7 +248,7 @@ def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, no
 @pytest.mark.parametrize(
     "data",
     [
-        (limits.FRAME_BYTES + 1).to_bytes(4, "big"),
+        (limits.REQUEST_FRAME_BYTES + 1).to_bytes(4, "big"),
         b"\0\0\0\1\xc1",
         protocol.framed(pack("status")),
         protocol.framed(pack(["status", []])),

@@ -2,43 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
-import io
-import os
-import socket
-import stat
 import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
 import pytest
 
-from raftcluster import codec
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
-from raftcluster.errors import (
-    AddressInUse,
-    FrameError,
-    MissingPrivilege,
-    NotRunning,
-    OutcomeUnknown,
-    RaftclusterError,
-    Refusal,
-    Rejected,
-    Unavailable,
-)
 from raftcluster.internal import limits
-from raftcluster.internal.waiting.cursors import FellBehind
-from raftcluster.leases.machine import LeaseHeld
-from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.verdict import Verdict
-from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import AlreadyDelivered, UnknownMessage
-from raftcluster.server import call_server, client_connection
+from raftcluster.server import client_connection
 from raftcluster.server.call_server import WorkerServer
 from raftcluster.server.client_connection import ClientConnection
 from tests.support.helpers import eventually, no_more_threads
@@ -64,8 +40,6 @@ def server(node: LocalNode, tmp_path: Path) -> Iterator[WorkerServer]:
     server.close()
 
 
-
-
 def served(server: WorkerServer) -> None:
     with Worker(server.path) as worker:
         assert worker.greylist.check(**MAIL).reason in ("new", "early")
@@ -75,7 +49,7 @@ def served(server: WorkerServer) -> None:
     "data",
     [
         b"\xff" * 64,
-        struct.pack(">I", limits.WORKER_FRAME_BYTES + 1),
+        struct.pack(">I", limits.REQUEST_FRAME_BYTES + 1),
         struct.pack(">I", 1) + b"\xc1",
         struct.pack(">I", 1) + b"\x01",
         struct.pack(">I", 2) + b"\x91\x01",
@@ -225,8 +199,8 @@ def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) ->
             assert raw.hear()[1] == protocol.ITEM
         if how == "cancelled":
             raw.say([1, "cancel", None, None])
-            eventually(lambda: server._streaming == 0)
-    eventually(lambda: server._streaming == 0)
+            eventually(lambda: server._queues.streams.running == 0)
+    eventually(lambda: server._queues.streams.running == 0)
 
 
 def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
@@ -234,17 +208,27 @@ def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
         raw.say([1, "config.log", {}, None])
         number, kind, value = raw.hear()
         assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable") and "new thread" in value["message"]
-        assert server._streaming == 0
+        assert server._queues.streams.running == 0
     served(server)
 
 
-def test_without_a_thread_a_call_waits_for_one_and_the_connection_stays(server: WorkerServer) -> None:
+def test_without_any_thread_a_call_is_told_so_and_the_connection_stays(server: WorkerServer) -> None:
     with Raw(server.path) as raw:
         with no_more_threads():
             raw.say([1, "config.keys", {}, None], [2, "check", FIELDS, None])
+            assert "new thread" in raw.hear()[2]["message"]
             assert raw.hear()[0] == 2
         raw.say([3, "config.keys", {}, None])
-        assert sorted((raw.hear(), raw.hear())) == [[1, protocol.VALUE, []], [3, protocol.VALUE, []]]
+        assert raw.hear() == [3, protocol.VALUE, []]
+
+
+def test_without_a_further_thread_calls_wait_for_the_existing_one(server: WorkerServer) -> None:
+    with Raw(server.path) as raw:
+        raw.say([1, "config.keys", {}, None])
+        raw.hear()
+        with no_more_threads():
+            raw.say(*([number, "config.keys", {}, None] for number in range(2, 50)))
+            assert [raw.hear()[1] for _ in range(2, 50)] == [protocol.VALUE] * 48
 
 
 def test_the_server_keeps_sweeping_without_new_threads(
@@ -270,24 +254,6 @@ def test_the_server_keeps_sweeping_without_new_threads(
             eventually(lambda: worker.connection().about["without"][1] == 240, what="it is told")  # type: ignore[index]
     finally:
         server.close()
-
-
-@pytest.mark.parametrize(("bound", "what"), [("streams", "streams"), ("WORKER_CALLS", "calls")])
-def test_streams_and_calls_are_bounded(
-    node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch, bound: str, what: str
-) -> None:
-    monkeypatch.setattr(server if bound == "streams" else call_server, bound, 2)
-    held = threading.Event()
-    node.config.keys = lambda *_: held.wait(60) and []  # type: ignore[method-assign, assignment]
-    monkeypatch.setattr(node.config, "log", node.config.keys)
-    method: Callable[[int], list[Any]] = lambda number: (  # noqa: E731
-        [number, "config.log", {}, None] if what == "streams" else [number, "config.keys", {}, None]
-    )
-    with Raw(server.path) as raw:
-        raw.say(*(method(number) for number in (1, 2, 3)))
-        number, kind, value = raw.hear()
-        assert (number, kind) == (3, protocol.ERROR) and what in value["message"] and value["code"] == "unavailable"
-        held.set()
 
 
 def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,9 +6,7 @@ import asyncio
 import hashlib
 import io
 import os
-import socket
 import stat
-import struct
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -17,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from raftcluster import codec
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
 from raftcluster.errors import (
@@ -38,10 +35,9 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, UnknownMessage
-from raftcluster.server import call_server, client_connection
+from raftcluster.server import call_server
 from raftcluster.server.call_server import WorkerServer
-from raftcluster.server.client_connection import ClientConnection
-from tests.support.helpers import eventually, no_more_threads
+from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -499,5 +495,3 @@ def _until_error(items: Iterator[Any]) -> Iterator[Any]:
         yield from items
     except RaftclusterError:
         return
-
-

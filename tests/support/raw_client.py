@@ -49,5 +49,3 @@ class Raw:
 
     def __exit__(self, *_: object) -> None:
         self.socket.close()
-
-

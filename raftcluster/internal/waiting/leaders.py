@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -13,7 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.background import Background
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.waiting.aio import Followers, Idle, Iteration
+from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
 log = logging.getLogger("raftcluster.node")
 
@@ -29,22 +30,53 @@ class Leaders(Followers):
         """`leader()` returns the name of the present one."""
         super().__init__()
         self._leader = leader
+        self._relay: LeaderCallback | None = None
+        """This one thread asks the node on behalf of all streams of `awatch`."""
+        self._relay_lock = threading.Lock()
+        self._relayed: Value = None
+        self._relay_followers = Followers()
 
     def watch(self) -> Iteration[Value]:
         """{"leader": name or None} at once, and whenever it differs from the item before."""
-        return self.add(Iteration(_Cursor(self._leader)))
+        return self.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))
+
+    def awatch(self) -> AsyncIteration[Value]:
+        """Do as `watch` does, at no cost while the leader stays. A node that has failed has no leader."""
+        with self._relay_lock:
+            if self._relay is None:
+                self._relay = self.add(LeaderCallback(self.watch, self._on_leader))
+        return self._relay_followers.add(AsyncIteration(_Cursor(lambda: self._relayed, None)))
+
+    def close(self) -> None:
+        """End all streams and callbacks."""
+        super().close()
+        self._on_leader(None)
+        self._relay_followers.close()
+
+    def _on_leader(self, leader: str | None) -> None:
+        self._relayed = {"leader": leader}
+        self._relay_followers.signal()
 
 
 class _Cursor:
     """A `raftcluster.internal.waiting.aio.Cursor`."""
 
-    def __init__(self, leader: Callable[[], str | None]) -> None:
-        self._leader = leader
+    def __init__(self, read: Callable[[], Value], seconds: float | None) -> None:
+        """`read` returns the present item. Without a signal it is called again after `seconds`, or never with None."""
+        self._read = read
+        self._seconds = seconds
         self._last: Value = None
         self._item: Value = None
 
     def begin(self) -> None:
         """There is no position."""
+
+    async def abegin(self) -> None:
+        """There is no position."""
+
+    async def afetch(self) -> Idle | None:
+        """Do as `fetch` does, for a `read` that does not wait."""
+        return self.fetch()
 
     def passed(self) -> None:
         """Nothing is recorded."""
@@ -54,8 +86,8 @@ class _Cursor:
         return item
 
     def fetch(self) -> Idle | None:
-        if (item := {"leader": self._leader()}) == self._last:
-            return Idle(FAILURE_SECONDS)
+        if (item := self._read()) == self._last:
+            return Idle(self._seconds)
         self._item = self._last = item
         return None
 
