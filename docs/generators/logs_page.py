@@ -100,7 +100,7 @@ the page:
 ```
 <21>1 2026-12-19T00:35:30.636975Z mx1.example.org raftcluster 20031 greylist-rejected [meta sequenceId="1"]
   [raftcluster@32473 sequence="1" node="52603a08-..." cluster="14d5fbf1-..."]
-  CEF:0|raftcluster|raftcluster|0.4.0|greylist-rejected|Greylisting: first attempt rejected|3|rt=1797640530637
+  CEF:0|raftcluster|raftcluster|0.5.0|greylist-rejected|Greylisting: first attempt rejected|3|rt=1797640530637
   src=192.0.2.7 suser=anna@example.net duser=box@example.org act=Rejected cat=greylisting reason=new ...
 ```
 

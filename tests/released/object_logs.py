@@ -1,7 +1,7 @@
 """Recorder of the logs of replicated objects, with the results and tables that a release makes of them.
 
 `record` runs it under that release. The commands are those that handles and the node itself send while every command of
-`objects` and `later_objects` is called. Each object gets a second log, which has nonsense before each command.
+the `objects.modules` is called. Each object gets a second log, which has nonsense before each command.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import pytest
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
 from raftcluster.testing import Cluster
-from tests.released import later_objects, objects
+from tests.released import later_objects, objects, objects_of_0_4
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
 from tests.released.objects import ENTRY, Blocked, Jobs, Ledger, Sent, Users, Visits, rejection
 from tests.released.recorder import PAUSES_MS, SEED, Commands, spoilt, to_log, with_features
@@ -116,7 +116,7 @@ def _call_every_later_command(node: Node) -> None:
 def _applied() -> dict[str, Commands]:
     """Return the commands that each object applies in a real node."""
     found: dict[str, Commands] = {}
-    classes = (*objects.CLASSES, *later_objects.CLASSES)
+    classes = (*objects.CLASSES, *later_objects.CLASSES, *objects_of_0_4.CLASSES)
     with pytest.MonkeyPatch.context() as patch:
         for kind in classes:
 
@@ -128,6 +128,8 @@ def _applied() -> dict[str, Commands]:
         with Cluster(1, *classes) as cluster:
             _call_every_command(cluster[0])
             _call_every_later_command(cluster[0])
+            objects_of_0_4.fill(cluster[0], "anna")
+            objects_of_0_4.check(cluster[0], "anna")
     return found
 
 

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from raftcluster import Rejected
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set, Table, command, read
-from tests.released.releases import SINCE_0_3
+from tests.released.releases import SINCE_0_3, SINCE_0_4
 
 YEAR = 365 * 86_400.0
 
@@ -127,7 +127,11 @@ CLASSES = (Ledger, Users, Blocked, Visits, Jobs, Sent)
 
 def modules(release: str) -> list[ModuleType]:
     """Return the modules of objects that a program for this release has. Each has `CLASSES`, `fill` and `check`."""
-    names = ("objects", "later_objects") if release in SINCE_0_3 else ("objects",)
+    names = ["objects"]
+    if release in SINCE_0_3:
+        names.append("later_objects")
+    if release in SINCE_0_4:
+        names.append("objects_of_0_4")
     return [import_module(f"tests.released.{name}") for name in names]
 
 

@@ -15,6 +15,7 @@ RELEASES = (
     "5124d0b",
     "09acf42",
     "accac3a",
+    "ea39fdc",
 )
 """Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
 BEFORE_0_2 = RELEASES[:2]
@@ -22,6 +23,8 @@ SINCE_0_2 = RELEASES[2:]
 """The releases that have replicated objects, shared tables and held mail."""
 SINCE_0_3 = RELEASES[3:]
 """The releases that have `later_objects`, observers, and backups with held mail."""
+SINCE_0_4 = RELEASES[4:]
+"""The releases that have `objects_of_0_4`."""
 
 
 def recorded_file(release: str, name: str) -> Path:

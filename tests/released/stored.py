@@ -206,6 +206,7 @@ def _use_features(node: Node, folder: Path) -> None:
     greylist.lists.add("opt-out", "recipient", "sales@")
     node.backups.schedule(BACKUPS, every="1d", keep=3, with_mail=True)
     node.quarantine.configure({"retention": 14 * 86_400, "messages": 5_000, "when_full": "evict"}, author="anna")
+    node.members.confirm_clock(time.strftime("%Y-%m-%d"))
     node.members.prefer([node.name], reason="near the users", author="anna")
     node.members.invite("web1", observer=True, reason="makes reports", author="bert")
     node.members.enable_feature("raftcluster.batches", deadline=60)  # `stored_service` has the objects that use it.
@@ -223,7 +224,7 @@ def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
         eventually(lambda: node.certs.show().pending is None)
         node.members.rename("new", "mx2")
         node.members.set_role("mx2", "observer", reason="too far away", author="bert")
-        node.members.remove("mx2", reason="was a test", author="anna")
+        node.members.remove("mx2", force=True, reason="was a test", author="anna")
     eventually(lambda: node.certs.show().pending is None)
     node.members.invite("mx3", reason="not yet here", author="bert")
 

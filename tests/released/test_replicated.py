@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import partial
+from itertools import product
 from typing import Any
 
 import pytest
@@ -29,6 +30,8 @@ from tests.support.program import ADDITIONS, FEATURE_OF, FEATURES, all_machines
 
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
 MACHINES = [each.name for each in all_machines()]
+COVERED = [("ea39fdc", "lists")]
+"""This release has kept no log of this machine, because none reached anything that the earlier logs do not."""
 ORIGIN = ["anna", "mx1", "reason"]
 
 
@@ -52,8 +55,7 @@ def assert_same_outcome(released: Recording, present: Recording) -> None:
     assert present.digests == released.digests, GUIDE
 
 
-@pytest.mark.parametrize("machine", MACHINES)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(("release", "machine"), [each for each in product(RELEASES, MACHINES) if each not in COVERED])
 def test_released_logs_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release) if each.machine == machine]
     assert own
