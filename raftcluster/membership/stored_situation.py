@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.node_record import has_mail
@@ -47,7 +47,7 @@ def stored_step(
     standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
     if ask and peers:
         generation = max(keystore.trust().trusted, default=0)
-        with ThreadPoolExecutor(len(peers)) as pool:
+        with ThreadPool(len(peers), "raftcluster-situation") as pool:
             for learnt in pool.map(lambda peer: _ask(peer, node, generation), peers):
                 standings |= {
                     name: each for name, each in learnt.items() if standings[name] is not MemberStanding.REMOVED

@@ -8,7 +8,6 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -25,6 +24,7 @@ from raftcluster.extension import Extension
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.machine import StateMachine
 from raftcluster.membership import creation
 from raftcluster.migration import Migration
@@ -347,7 +347,7 @@ class Cluster:
         for first in range(1, len(self), JOINERS):
             numbers = range(first, min(first + JOINERS, len(self)))
             tokens = [self._wait(partial(self._invite, each), "an invitation") for each in numbers]
-            with ThreadPoolExecutor(JOINERS, "raftcluster-join") as pool:
+            with ThreadPool(JOINERS, "raftcluster-join") as pool:
                 list(pool.map(self._join, numbers, map(str, tokens)))
             for number in numbers:
                 self._open(number)

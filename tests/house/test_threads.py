@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 
 from tests.support import checkout
 
@@ -41,6 +42,14 @@ def makes_thread(node: ast.AST) -> bool:
     """Return True for a call that makes a thread, and for a subclass of a thread."""
     used = [node.func] if isinstance(node, ast.Call) else node.bases if isinstance(node, ast.ClassDef) else []
     return any(ast.unparse(each).split(".")[-1] in MAKERS for each in used)
+
+
+def test_no_pool_depends_on_the_main_thread() -> None:
+    """Python's own pools refuse all work once the main thread has returned."""
+    pools = re.compile(r"ThreadPoolExecutor|to_thread\(|run_in_executor\(None")
+    sources = [path for path in checkout.files() if path.suffix == ".py" and path.parts[0] in PACKAGES]
+    found = [path for path in sources if pools.search((checkout.ROOT / path).read_text())]
+    assert found == [], "use ThreadPool or in_thread"
 
 
 def test_every_thread_is_supervised_or_has_a_reason() -> None:

@@ -7,7 +7,6 @@ cluster, trust realms, clocks. A host that cannot be queried stays in the list, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from statistics import median
 from typing import Any, Final
@@ -18,6 +17,7 @@ from raftcluster.hosts.discovery.named_hosts import BadHost
 from raftcluster.hosts.remote.facts import STANDALONE, HostFacts, query
 from raftcluster.hosts.remote.shell import Shell
 from raftcluster.internal import limits
+from raftcluster.internal.thread_pool import ThreadPool
 
 WORKERS: Final = 16
 
@@ -116,7 +116,7 @@ def check(
     unresolved = [each.name for each in candidates if not each.addresses]
     if unresolved and strict:
         raise _unresolved(unresolved)
-    with ThreadPoolExecutor(WORKERS, thread_name_prefix="raftcluster-browse") as pool:
+    with ThreadPool(WORKERS, "raftcluster-browse") as pool:
         queried = list(pool.map(lambda each: _query(each, shell(each), directory), candidates))
     cluster = here.node if here is not None else None
     cluster_id = cluster.get("cluster_id") if cluster else None

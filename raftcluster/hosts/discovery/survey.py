@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import cache
 from typing import Final
@@ -17,6 +16,7 @@ from raftcluster.hosts.discovery.candidate import PORT, Candidate, Found, Reach,
 from raftcluster.hosts.discovery.merge import NameLookup, candidates
 from raftcluster.hosts.discovery.provider import Inquiry
 from raftcluster.hosts.remote import hostkeys
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.transport import sockets
 
 WORKERS: Final = 16
@@ -42,7 +42,7 @@ def survey(
     this. It can take some seconds.
     """
     names = provider.names() if only is None else only
-    with ThreadPoolExecutor(WORKERS, thread_name_prefix="raftcluster-discovery") as pool:
+    with ThreadPool(WORKERS, "raftcluster-discovery") as pool:
         answers = dict(zip(names, pool.map(lambda name: _query(name, inquiry, only is not None), names), strict=True))
         sightings = [*typed, *(each for answer in answers.values() for each in answer.sightings)]
         found = candidates(sightings, _lookup(pool, sightings), port)
@@ -99,7 +99,7 @@ def _query(name: str, inquiry: Inquiry, strict: bool) -> Found:
     return Found(tuple(sightings), tuple(remarks))
 
 
-def _lookup(pool: ThreadPoolExecutor, sightings: Iterable[Sighting]) -> NameLookup:
+def _lookup(pool: ThreadPool, sightings: Iterable[Sighting]) -> NameLookup:
     """The system's name resolution, cached, with every name and address already looked up concurrently."""
     resolve = cache(sockets.addresses)
     name_of = cache(sockets.name_of)

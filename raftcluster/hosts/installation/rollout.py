@@ -11,7 +11,6 @@ know it already. The next push completes the join.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
@@ -20,6 +19,7 @@ from raftcluster.errors import PushFailed, RaftclusterError, Refusal
 from raftcluster.hosts.installation.artefact import Artefact
 from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
+from raftcluster.internal.thread_pool import ThreadPool
 
 WORKERS: Final = 16
 
@@ -174,7 +174,7 @@ class Rollout:
                 self.say(work.name, f"failed: {error}")
                 self._undo(work)
 
-        with ThreadPoolExecutor(WORKERS, thread_name_prefix="raftcluster-push") as pool:
+        with ThreadPool(WORKERS, "raftcluster-push") as pool:
             list(pool.map(guarded, [each for each in works if each.error is None]))
 
     def _undo(self, work: Work) -> None:

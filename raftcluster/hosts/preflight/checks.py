@@ -10,7 +10,6 @@ from __future__ import annotations
 import platform
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -27,6 +26,7 @@ from raftcluster.hosts.remote.facts import PYTHON, HostFacts
 from raftcluster.hosts.remote.shell import LocalShell, Shell
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.internal import limits
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.transport import sockets
 
 FREE_BYTES: Final = 2 * limits.GIB
@@ -136,7 +136,7 @@ def examine(
 ) -> Report:
     """Run all checks on the hosts in `checked`. This host, whose facts are `here`, takes part in the port tests."""
     ports = connect_all(_port_hosts(checked.hosts, shell, here, port))
-    with ThreadPoolExecutor(WORKERS, thread_name_prefix="raftcluster-preflight") as pool:
+    with ThreadPool(WORKERS, "raftcluster-preflight") as pool:
         keys = list(pool.map(lambda each: _presented_keys(each, login), checked.hosts))
     own = {each.name: list(host_findings(each, directory, checked)) for each in checked.hosts}
     opening = {}

@@ -13,13 +13,13 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.hosts.discovery.candidate import Reach
 from raftcluster.hosts.remote.shell import RunningCommand, Shell
+from raftcluster.internal.thread_pool import ThreadPool
 
 CONNECT_SECONDS: Final = 3.0
 START_SECONDS: Final = 20.0
@@ -113,7 +113,7 @@ def connect_all(hosts: Sequence[PortHost]) -> PortResults:
     tokens = {each.name: secrets.token_hex(16) for each in hosts if not each.closed}
     reached: dict[tuple[str, str], Reach] = {}
     listeners: list[RunningCommand] = []
-    with ThreadPoolExecutor(WORKERS, thread_name_prefix="raftcluster-ports") as pool:
+    with ThreadPool(WORKERS, "raftcluster-ports") as pool:
         try:
             listening = [each for each in hosts if each.name in tokens]
             answers = list(pool.map(lambda each: _listen(each, tokens[each.name], listeners), listening))

@@ -23,6 +23,8 @@ _Work = Callable[[], None]
 
 IDLE_SECONDS: Final = 0.2
 """A thread waits this long for another call, and then ends."""
+ABANDONED_SECONDS: Final = 2.0
+"""A task that has not filled an inbox for this long was interrupted, so the thread must not hold up the exit."""
 
 _slots: Final = CallSlots()
 _idle: Final[list[queue.SimpleQueue[_Work]]] = []
@@ -83,6 +85,7 @@ def _hand_over(work: _Work) -> None:
 
 
 def _serve(inbox: queue.SimpleQueue[_Work]) -> None:
+    waited = 0.0
     while True:
         try:
             inbox.get(timeout=IDLE_SECONDS)()
@@ -90,7 +93,9 @@ def _serve(inbox: queue.SimpleQueue[_Work]) -> None:
             with contextlib.suppress(ValueError):  # A task has just taken this inbox, and is about to fill it.
                 _idle.remove(inbox)
                 return
-            if not threading.main_thread().is_alive() and inbox.empty():  # That task was interrupted.
+            waited += IDLE_SECONDS
+            if waited > ABANDONED_SECONDS and not threading.main_thread().is_alive() and inbox.empty():
                 return
         else:
+            waited = 0.0
             _idle.append(inbox)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
@@ -25,6 +24,7 @@ from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.internal.time_jumps import Rewindable, unconfirmed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine
 from raftcluster.lifecycle import machine_record
@@ -90,7 +90,8 @@ class StoppedNode(Closing):
         self.applier = Applier(machines.running(), self._store, Bounds().ring, self.anchor.stamp if self.anchor else 0)
         tail = [entry for entry in found.entries if entry[1] > max(self.checkpoint, 1)]
         migrator = Migrator(machines, self.applier, self._store)
-        with ThreadPoolExecutor(1) as apart:  # On the main thread, Ctrl-C would become the result of a command.
+        # On the main thread, Ctrl-C would become the result of a command.
+        with ThreadPool(1, "raftcluster-replay") as apart:
             for entry in tail:
                 apart.submit(self.applier.apply, entry).result()
                 migrator.on_entry()

@@ -22,7 +22,6 @@ import os
 import time
 import uuid
 from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -35,6 +34,7 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -498,7 +498,7 @@ def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, A
         return {member.node_id: changes_only_on(member, stream.greeting, keystore, origin, last_index)}
 
     others = [each for each in view.live().values() if each.node_id != node["node_id"]]
-    with ThreadPoolExecutor(max(1, len(others))) as pool:
+    with ThreadPool(max(1, len(others)), "raftcluster-recovery") as pool:
         answers = {node_id: later for answer in pool.map(ask, others) for node_id, later in answer.items()}
     return answers, recovered
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import difflib
 import os
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses, is_missing
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, look_up, read_configuration
 from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, relaying
@@ -151,7 +151,7 @@ class _Examiner:
         ports = [each for each in paths.smtp_ports(configuration) if self._can_greet(each)]
         answers = []
         if not is_missing(Path(configuration.value("queue_directory"), "pid", "master.pid")):
-            with ThreadPoolExecutor(len(ports) or 1) as pool:
+            with ThreadPool(len(ports) or 1, "raftcluster-postfix-ports") as pool:
                 answers = list(pool.map(self._greet, ports))
         if ports and all(isinstance(each, ConnectionRefusedError) for each in answers):
             self._unjudged.append("Postfix does not run, so its ports and policy services were not tried.")

@@ -30,6 +30,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import DataDecoder, IncomingMessage, Intake
@@ -41,6 +42,8 @@ log = logging.getLogger("raftcluster.quarantine")
 Hold = Callable[[Envelope, bytearray], str]
 """Holds a message and returns its id. The message is valid only during the call."""
 _ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
+_HOLDING_THREADS: Final = 8
+"""This many messages that have arrived are stored at once."""
 _LINE_BYTES: Final = 4 * core_limits.KIB
 """Of a command: it holds the longest address with all parameters."""
 
@@ -85,8 +88,9 @@ class LmtpReceiver:
     async def _serve(self) -> None:
         intake = Intake(self._folder)
         deferrals = QuietLog(log)
+        threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
         server = await self._loop.create_server(
-            lambda: _Connection(self._hold, intake, deferrals, self._loop), sock=self._listener
+            lambda: _Connection(self._hold, intake, deferrals, threads, self._loop), sock=self._listener
         )
         await self._stop.wait()
         server.close()
@@ -95,7 +99,7 @@ class LmtpReceiver:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        await self._loop.shutdown_default_executor()
+        threads.shutdown()
 
 
 class _Connection(LMTP):
@@ -104,7 +108,9 @@ class _Connection(LMTP):
     line_length_limit = 2 * _LINE_BYTES
     """This limits commands and what is read ahead. The lines of a message may have any length."""
 
-    def __init__(self, hold: Hold, intake: Intake, deferrals: QuietLog, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, hold: Hold, intake: Intake, deferrals: QuietLog, threads: ThreadPool, loop: asyncio.AbstractEventLoop
+    ) -> None:
         super().__init__(
             _Handler(deferrals),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
@@ -116,6 +122,7 @@ class _Connection(LMTP):
         self.command_size_limits = defaultdict(lambda: _LINE_BYTES)
         self._hold = hold
         self._intake = intake
+        self._threads = threads
         self._deferrals = deferrals
         self.held = Envelope("")
         self._bytes = 0
@@ -163,7 +170,7 @@ class _Connection(LMTP):
             return _deferral(self._deferrals, "452 4.3.1", "the messages that are arriving at once are too large")
         try:
             async with self._intake.memory_for(message):
-                ident = await asyncio.to_thread(self._load_and_hold, message)
+                ident = await self.loop.run_in_executor(self._threads, self._load_and_hold, message)
             return f"250 2.0.0 held as {ident}"
         except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
             return await self.handle_exception(error)

@@ -17,6 +17,7 @@ from tornado.web import RequestHandler
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import Route
 from raftcluster.internal.reading import Reading
+from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import desk_links, metrics, tokens
@@ -154,7 +155,7 @@ class RouteHandler(RequestHandler):
             return Visitor(tokens.PAGE if is_member else None)
         if desk_links.is_link(token):
             try:
-                name = await asyncio.to_thread(desk_links.holder, self._node, token)
+                name = await in_thread(desk_links.holder, self._node, token)
             except RaftclusterError as error:  # Its text is not for the public.
                 raise Unavailable("This server cannot check the link now. Try again in a minute.") from error
             return Visitor() if name is None else Visitor(tokens.DESK, name)

@@ -15,6 +15,7 @@ from raftcluster.errors import AddressInUse
 from raftcluster.internal import forks, limits
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.waiting.aio import LoopThread, repeat
+from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
@@ -74,7 +75,7 @@ class WebServer:
         )
 
     async def _follow_certificate(self) -> None:
-        await asyncio.to_thread(self._certificate.refresh)  # The disk may hang.
+        await in_thread(self._certificate.refresh)  # The disk may hang.
         self._server.ssl_options = self._certificate.context
         self._served_fingerprint = self._certificate.fingerprint
 

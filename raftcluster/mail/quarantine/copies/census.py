@@ -9,7 +9,6 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -18,6 +17,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.extension import MemberLinks
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
@@ -177,7 +177,7 @@ class Census:
             for peer in names.keys() - {self._host.id}
             if peer not in links or STREAM in links[peer].hello.get("streams", ())
         ]
-        with ThreadPoolExecutor(len(names) + 1, "raftcluster-census") as pool:
+        with ThreadPool(len(names) + 1, "raftcluster-census") as pool:
             answers = {names[peer]: pool.submit(self._ask, peer, contents) for peer in peers if peer in links}
             states: dict[str, Sequence[FileState] | None] = dict.fromkeys(names[peer] for peer in peers)
             if self._copies is not None:
