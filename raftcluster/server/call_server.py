@@ -378,9 +378,10 @@ class CallServer:
         is_local = not call.draws_id and message.arguments.get("consistency", "local") == "local"
         queue = self._queues.local_reads if is_local else self._queues.calls
         deadline = _deadline(call, message)
+        carries_deadline = call.takes_deadline and message.arguments.get("deadline") == deadline
 
         def execute(waited: float) -> None:
-            shortened = {"deadline": deadline - waited} if waited and deadline and call.takes_deadline else {}
+            shortened = {"deadline": deadline - waited} if waited and deadline and carries_deadline else {}
             try:
                 if message.id is not None:
                     check_request_id(message.id)

@@ -5,14 +5,17 @@ from __future__ import annotations
 import struct
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
 import pytest
 
+from raftcluster import codec
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
+from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.server import client_connection
 from raftcluster.server.call_server import WorkerServer
@@ -264,3 +267,63 @@ def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.Monke
         more.socket.close()
     eventually(lambda: server.stats()["connections"] == 0)
     served(server)
+
+
+def test_a_user_without_access_learns_no_facts(node: LocalNode, tmp_path: Path) -> None:
+    with closing(WorkerServer(node, tmp_path / "few.sock", users=())) as server:
+        server.start()
+        raw = Raw(server.path)
+        with raw.socket:
+            raw.say([1, "config.set", {"key": "a", "value": 1}, None])
+            assert "facts" not in raw.hear()[2]
+            assert raw.hear() is None
+    assert node.config.keys() == []
+
+
+def test_the_largest_transaction_fits_a_frame(server: WorkerServer) -> None:
+    value = "x" * (config_limits.CONFIG_VALUE_BYTES - 5)
+    with Raw(server.path) as raw:
+        changes = [["set", key, value] for key in "abcd"]
+        for number, conditions in enumerate(([], [[key, "value", value] for key in "abcd"]), 1):
+            raw.say([number, "config.transact", {"conditions": conditions, "changes": changes}, None])
+            assert raw.hear() == [number, protocol.VALUE, number]
+
+
+def test_only_a_client_that_has_said_hello_gets_large_answers(server: WorkerServer) -> None:
+    large = "x" * limits.WORKER_FRAME_BYTES
+    with Raw(server.path) as raw:
+        raw.say([2, "config.get", {"key": "a", "default": large}, None])
+        assert "a frame has at most" in raw.hear()[2]["message"]
+        raw.reader = protocol.FrameReader(limits.FRAME_BYTES)
+        raw.say([1, protocol.HELLO, 4, None], [1, "config.get", {"key": "a", "default": large}, None])
+        assert raw.hear() == [1, protocol.VALUE, large]
+
+
+@pytest.mark.parametrize("how", ["ended", "gone"])
+def test_large_frames_wait_for_room_and_small_ones_do_not(
+    server: WorkerServer, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    monkeypatch.setattr(client_connection, "ARRIVING_BYTES", 1)
+    frame = protocol.framed(codec.pack([[1, "config.get", {"key": "a", "default": "x" * 50_000}, None]]))
+    with Raw(server.path) as first, Raw(server.path) as second:
+        first.socket.sendall(frame[:-1])
+        eventually(lambda: server._traffic._large_frames)
+        second.socket.sendall(frame)
+        eventually(lambda: server._traffic._waiting_frames)
+        served(server)
+        if how == "ended":
+            first.socket.sendall(frame[-1:])
+        else:
+            first.socket.close()
+        assert second.hear()[1] == protocol.VALUE
+
+
+def test_unread_answers_that_fill_memory_are_dropped_early(
+    server: WorkerServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 1_000)
+    monkeypatch.setattr("raftcluster.server.call_server.UNSENT_BYTES", 1_000)
+    monkeypatch.setattr(limits, "PRESSED_SECONDS", 0.0)
+    with Raw(server.path) as raw:
+        raw.say([1, "config.get", {"key": "a", "default": "x" * 2_000_000}, None])
+        eventually(lambda: server.stats().get("overdue"))

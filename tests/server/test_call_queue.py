@@ -1,0 +1,130 @@
+"""Calls that find no free thread wait for one, within their deadlines and with bounded memory."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftcluster.calls.call import Call
+from raftcluster.calls.protocol import END, ERROR, VALUE
+from raftcluster.server import call_queue
+from raftcluster.server.call_server import OfferedCall, WorkerServer
+from tests.support.helpers import eventually
+from tests.support.local_node import LocalNode
+from tests.support.raw_client import Raw
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+class NarrowServer(WorkerServer):
+    """Has one thread of each kind, and the calls `work` and `listing`, which end once `gate` is set."""
+
+    threads = 1
+    streams = 1
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(LocalNode(), path)
+        self.gate = threading.Event()
+        self.begun: list[tuple[str, float]] = []
+        work = NarrowServer.work
+        calls = [
+            Call("work", api=work, run=work),
+            Call("listing", api=work, run=work, is_stream=True),
+            Call("exit", api=work, run=lambda _: sys.exit()),
+        ]
+        self._calls = {call.name: OfferedCall(call, self) for call in calls}
+
+    def work(self, *, name: str = "", size: int = 0, deadline: float = 60.0) -> bytes:
+        self.begun.append((name, deadline))
+        assert self.gate.wait(60)
+        return bytes(size)
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[NarrowServer]:
+    server = NarrowServer(tmp_path / "workers.sock")
+    server.start()
+    yield server
+    server.gate.set()
+    server.close()
+
+
+def flood(method: str, count: int, **arguments: Any) -> list[Any]:
+    return [[number, method, arguments, None] for number in range(1, count + 1)]
+
+
+@pytest.mark.parametrize(("method", "kind"), [("work", VALUE), ("listing", END)])
+def test_hundreds_of_calls_on_one_connection_wait_in_order(server: NarrowServer, method: str, kind: int) -> None:
+    with Raw(server.path) as raw:
+        raw.say(*flood(method, 200))
+        server.gate.set()
+        assert [raw.hear()[:2] for _ in range(200)] == [[number, kind] for number in range(1, 201)]
+
+
+def test_the_wait_counts_against_the_deadline(server: NarrowServer) -> None:
+    with Raw(server.path) as raw:
+        raw.say(
+            [1, "work", {"name": "first"}, None],
+            [2, "work", {"name": "patient", "deadline": 50.0}, None],
+            [3, "work", {"name": "hasty", "deadline": 0.2}, None],
+        )
+        number, _, error = raw.hear()
+        assert (number, error["code"]) == (3, "unavailable")
+        server.gate.set()
+        raw.say([4, "work", {"name": "last"}, None])
+        assert [raw.hear()[1] for _ in range(3)] == [VALUE] * 3
+    deadlines = dict(server.begun)
+    assert list(deadlines) == ["first", "patient", "last"]
+    assert deadlines["patient"] < 49.9
+
+
+def test_connections_take_turns(server: NarrowServer) -> None:
+    with Raw(server.path) as busy, Raw(server.path) as modest:
+        busy.say(*flood("work", 100))
+        modest.say([1, "work", {"name": "modest"}, None])
+        eventually(lambda: server.stats().get("calls") == 101)
+        server.gate.set()
+        assert modest.hear()[1] == VALUE
+    assert "modest" in dict(server.begun[:3])
+
+
+def test_answers_do_not_pile_up_for_a_client_that_does_not_read(server: NarrowServer) -> None:
+    server.gate.set()
+    with Raw(server.path) as slow, Raw(server.path) as other:
+        slow.say(*flood("work", 40, name="slow", size=1_000_000))
+        for message in flood("work", 40):
+            other.say(message)
+            other.hear()
+        assert [name for name, _ in server.begun].count("slow") < 20
+        assert [slow.hear()[1] for _ in range(40)] == [VALUE] * 40
+
+
+def test_the_size_of_waiting_calls_is_bounded(server: NarrowServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_queue, "QUEUE_BYTES", 250_000)
+    with Raw(server.path) as raw:
+        for _ in range(2):
+            server.gate.clear()
+            raw.say(*flood("work", 4, name="x" * 100_000))
+            assert raw.hear()[:2] == [4, ERROR]
+            server.gate.set()
+            assert [raw.hear()[1] for _ in range(3)] == [VALUE] * 3
+
+
+def test_a_listing_that_is_cancelled_while_it_waits_never_begins(server: NarrowServer) -> None:
+    with Raw(server.path) as raw:
+        raw.say(*flood("listing", 3), [2, "cancel", None, None])
+        assert raw.hear() == [2, END, None]
+        server.gate.set()
+        assert [raw.hear()[0] for _ in range(2)] == [1, 3]
+    assert len(server.begun) == 2
+
+
+def test_a_call_that_exits_passes_its_place_on(server: NarrowServer) -> None:
+    with Raw(server.path) as raw:
+        raw.say(*flood("exit", 2))
+        assert all("SystemExit" in raw.hear()[2]["message"] for _ in range(2))

@@ -1,0 +1,75 @@
+"""Answers about the configuration that a socket repeats from memory are those that the node would give."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raftcluster import Node, Unavailable, Worker, WorkerServer
+from tests.support.clusters import Cluster
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def worker(node: Node, tmp_path: Path) -> Iterator[Worker]:
+    with closing(WorkerServer(node, tmp_path / "workers.sock")) as server:
+        server.start()
+        with Worker(server.path) as worker:
+            yield worker
+
+
+def test_every_kind_of_change_is_seen_at_once(node: Node, worker: Worker) -> None:
+    changes = [
+        lambda: node.config.set("a", 1),
+        lambda: node.config.set("a", 2, node=node.name),
+        lambda: node.config.local.set("local/a", 3),
+        lambda: node.config.rollback(1),
+        lambda: node.config.delete("a"),
+    ]
+    for change in changes:
+        change()
+        assert worker.config.revision() == node.config.revision()
+        for key in ("a", "local/a", "a"):
+            for default in (None, 1, True):
+                assert repr(worker.call("config.get", key=key, default=default)) == repr(node.config.get(key, default))
+    node.close()
+    with pytest.raises(Unavailable, match="closed"):
+        worker.call("config.get", key="a", default=None)
+
+
+def test_only_an_unchanged_local_read_is_answered_without_the_tick_thread(node: Node, worker: Worker) -> None:
+    node.config.set("a", 1)
+    assert worker.config.get("a") == worker.config.get("a", consistency="linearizable") == 1
+    is_held = threading.Semaphore(0)
+    go_on = threading.Semaphore(0)
+
+    def hold(*_: object) -> None:
+        is_held.release()
+        go_on.acquire(timeout=60)
+
+    with Worker(worker.path, timeout=0.2) as hasty:
+        node._runtime.post(hold)
+        assert is_held.acquire(timeout=60)
+        assert worker.config.get("a") == 1
+        with pytest.raises(Unavailable):
+            hasty.config.get("a", consistency="linearizable")
+        go_on.release()
+
+        # The tick thread now stops right after it has acknowledged a change, before it tells any listener.
+        node._runtime.submit("config", ["transact", [], [["delete", "a"]], "", "", node.name], hold)
+        assert is_held.acquire(timeout=60)
+        with pytest.raises(Unavailable):
+            hasty.config.get("a")
+        go_on.release()
+    assert worker.config.get("a") is None
