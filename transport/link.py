@@ -77,7 +77,7 @@ class Link:
             if not self._encrypted:
                 self._encrypt()
             try:
-                sent = self._socket.send(self._encrypted)
+                sent = self._socket.send(self._encrypted, sockets.NO_SIGNAL)
             except BlockingIOError:
                 self.blocked = True
                 return
@@ -162,7 +162,7 @@ class Link:
         if not self._encrypted:  # Otherwise the close alert of TLS would stand in the middle of a record.
             self._channel.end()
             with contextlib.suppress(OSError):  # Without the alert, the peer sees the end of the TCP connection.
-                self._socket.send(self._channel.drain())
+                self._socket.send(self._channel.drain(), sockets.NO_SIGNAL)
         self._socket.close()
 
     def info(self, now: float) -> LinkInfo:

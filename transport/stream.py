@@ -132,7 +132,7 @@ class Stream:
     def _write(self, deadline: float) -> None:
         if data := self.channel.drain():
             self.socket.settimeout(max(0.001, min(deadline, self.ends) - time.monotonic()))
-            self.socket.sendall(data)
+            self.socket.sendall(data, sockets.NO_SIGNAL)
 
     def _read(self, deadline: float) -> bytes:
         left = min(deadline, self.ends) - time.monotonic()

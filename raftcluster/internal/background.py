@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.supervision import SupervisedPart, join_thread
 from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
@@ -67,8 +67,7 @@ class Background(ABC):
         """Wait for the end of the thread, unless this is called on it."""
         with self._thread_lock:
             thread = self._thread
-        if thread is not None and thread.is_alive() and thread is not threading.current_thread():
-            thread.join(seconds)
+        join_thread(thread, seconds)
 
     def close(self) -> None:
         """End the thread after its current step. A second call does nothing."""

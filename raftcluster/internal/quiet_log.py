@@ -19,7 +19,7 @@ class QuietLog:
     def __init__(self, log: logging.Logger, clock: Callable[[], float] = time.monotonic) -> None:
         self._log = log
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may log, too.
         self._logged_at: dict[str, float] = {}
         self._left_out: Counter[str] = Counter()
 

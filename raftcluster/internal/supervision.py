@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import logging
 import math
+import os
+import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -27,6 +30,17 @@ REFUSAL_SECONDS: Final = 60.0
 log = logging.getLogger("raftcluster.background")
 
 _current: Final[ContextVar[Supervision | None]] = ContextVar("raftcluster.supervision", default=None)
+
+
+def join_thread(thread: threading.Thread | None, seconds: float | None = None) -> None:
+    """Wait for the end of a thread, unless it is the caller's, or Python is exiting and has frozen it."""
+    if (
+        thread is not None
+        and not sys.is_finalizing()
+        and thread.is_alive()
+        and thread is not threading.current_thread()
+    ):
+        thread.join(seconds)
 
 
 class Supervision:
@@ -95,6 +109,7 @@ class SupervisedPart:
         """Return a daemon thread for `work`, not yet started. If `work` raises, the alarm stays until a restart."""
 
         def run() -> None:
+            _block_sigpipe()
             try:
                 with self._supervision.adopting():
                     work()
@@ -123,3 +138,9 @@ class SupervisedPart:
         self._trouble_ends = math.inf
         self._supervision.add_failed(self)
         log.error("%s", trouble, exc_info=None if is_repeated else error)
+
+
+def _block_sigpipe() -> None:
+    """Have this thread's writes to a closed peer raise an error, even if the program lets SIGPIPE end the process."""
+    if threading.get_native_id() != os.getpid():  # A greenlet would change the program's main thread.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])

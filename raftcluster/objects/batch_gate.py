@@ -39,7 +39,7 @@ class BatchGate:
         self._held: list[tuple[Proposal, Submit]] = []
         self._supervised = SupervisedPart("raftcluster-batches")
         """The work is not retried after a defect, because that might send a command which was refused."""
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         """This lock guards `_is_open` and `_held`. The thread runs exactly while that is not empty."""
 
     def submit(self, proposal: Proposal, then: Submit) -> None:

@@ -131,7 +131,8 @@ class CoreService(ABC, Generic[NodeT]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if os.getpid() == self._pid:  # In a fork, everything belongs to the parent.
+        # In a fork, everything belongs to the parent. At the exit, Python has stopped the threads that would close it.
+        if os.getpid() == self._pid and not sys.is_finalizing():
             log.info("stopping")
             self._running.close()
 

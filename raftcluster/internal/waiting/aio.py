@@ -232,7 +232,7 @@ class Followers:
 
     def __init__(self) -> None:
         self._known: WeakSet[Signalled] = WeakSet()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
 
     def add(self, one: K) -> K:
         """Remember an iteration, and return it."""
@@ -243,7 +243,7 @@ class Followers:
     def signal(self, index: int = 0) -> None:
         """Wake all iterations. It does not wait, and ignores `index`, so it can be the callback of `Host.on_apply`."""
         with self._lock:
-            for each in self._known:
+            for each in list(self._known):
                 each.signal()
 
     def close(self) -> None:

@@ -54,7 +54,7 @@ class Activity:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
         self._seconds: deque[list[int]] = deque(maxlen=ACTIVITY_SECONDS + 1)
         """Each second in which mail was checked has an item [second, checks, deferrals]."""

@@ -12,11 +12,11 @@ import time
 from functools import partial
 from typing import Final
 
-from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine.clients import client_key, read_allowed
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 LOOK_SECONDS: Final = 1.0
 """After a check is answered, a changed table is read again if the last read is at least this old."""
@@ -31,7 +31,7 @@ class AllowedClients:
         self._brief_reads = brief_reads or BriefReads()
         self._host = host
         self._machine = machine
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         """This lock is never held while waiting for the tick thread."""
         self._keys: set[bytes] = set()
         self._last_sequence = 0
@@ -65,7 +65,7 @@ class AllowedClients:
             reached = self._last_sequence
             try:
                 keys, last = self._brief_reads.run(partial(self._read_page, reached))
-            except (Unavailable, OutcomeUnknown, StorageRefusal):
+            except CANNOT_DECIDE:
                 self._is_stale = True
                 return
             with self._lock:

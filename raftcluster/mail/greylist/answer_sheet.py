@@ -30,9 +30,11 @@ def check_types(mail: object) -> None:
     for name in ("sender", "recipient"):
         if not isinstance(given[name], (str, bytes)):
             raise invalid(name, given[name], 'give the address as text; the null sender is ""')
-    for name in ("client_name", "instance", "helo"):
+    for name in ("client_name", "instance"):
         if not isinstance(given[name], str | None):
             raise invalid(name, given[name], "give text")
+    if not isinstance(given["helo"], str | bytes | None):
+        raise invalid("helo", mail.helo, "give text")
     if mail.pool:
         raise invalid("pool", mail.pool, "leave it out: the node finds the pool")
 

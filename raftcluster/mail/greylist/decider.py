@@ -25,7 +25,7 @@ from functools import lru_cache, partial
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Removed, StorageRefusal, Unavailable
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import BatchCompletion, Consistency, Errors, Host, Outage, submit_many
@@ -41,7 +41,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.request import CheckRequest
-from raftcluster.mail.greylist.verdict import Verdict, undecided
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 
 LOCAL_DECISION_SECONDS: Final = 0.400
 """Reserve up to this much of a check's deadline for deciding locally, which may flush a slow disk several times."""
@@ -49,8 +49,6 @@ LOCAL_DECISION_SECONDS: Final = 0.400
 
 DEGRADED_KEPT: Final = 10_000
 """The node counts the degraded verdicts of this many triplets, for `explain`."""
-CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed)
-"""These errors mean that the node cannot decide at present, although the request may be valid."""
 INSTANCES_KEPT: Final = 10_000
 """The node remembers for this many SMTP transactions which recipient has got the header."""
 VERDICTS_KEPT: Final = 4_096
@@ -104,7 +102,7 @@ class Decider:
         self._local = local
         self._allowed_clients = allowed_clients
         self.inherited = InheritedRecords(host, call_soon)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._settings_read_at = 0.0
         self._degraded_by_triplet: OrderedDict[bytes, int] = OrderedDict()
         self.headers: OrderedDict[str, bytes] = OrderedDict()
@@ -180,7 +178,7 @@ class Decider:
         return time.monotonic() > self._settings_read_at + FRESH_SECONDS
 
     def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
-        """Read the settings from the tables. Raises `Unavailable`, `OutcomeUnknown` or `StorageRefusal`."""
+        """Read the settings from the tables. Raises one of `CANNOT_DECIDE`."""
         return self._host.query(
             NAME,
             lambda tables, _: self._adopt(read_settings(tables), tables),

@@ -41,6 +41,7 @@ from raftcluster.mail.greylist.machine.rules import PASS
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.text import cut
 
 SPF_REPEATED: Final = 10_000
 """At least this many SMTP transactions are remembered as checked twice. A transaction lasts only seconds."""
@@ -66,7 +67,7 @@ class DnsChecks:
         self.lookups = lookups
         self._decider = decider
         self._exempt = exempt
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._ready: list[tuple[CheckRequest, OnVerdict, float]] = []
         """Checks that DNS has answered for, until they are submitted together."""
         self._pool_of: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], str | None]] | None = None
@@ -162,7 +163,7 @@ class DnsChecks:
         if not (domain and nameservers.may_ask_for(domain) if spf else zones):
             return None
         client = _client_to_ask_about(nameservers, mail.client)
-        return None if client is None else DnsQuestion(client, domain and f"{local}@{domain}", mail.helo or "", zones)
+        return None if client is None else DnsQuestion(client, domain and f"{local}@{domain}", cut(mail.helo), zones)
 
     def _review_correspondent(
         self,
@@ -365,6 +366,6 @@ def _spf_sender(mail: Mail) -> tuple[str, str]:
     Both are empty if the address has no domain.
     """
     sender = mail.sender if isinstance(mail.sender, str) else mail.sender.decode("utf-8", "replace")
-    local, at, domain = (f"postmaster@{mail.helo}" if sender in ("", "<>") else sender).rpartition("@")
+    local, at, domain = (f"postmaster@{cut(mail.helo)}" if sender in ("", "<>") else sender).rpartition("@")
     domain = domain.rstrip(".")
     return (local, to_ascii_domain(domain)) if at and "." in domain and domain[0] != "[" else ("", "")

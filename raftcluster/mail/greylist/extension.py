@@ -8,6 +8,7 @@ from importlib.resources import files
 from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value
+from raftcluster.errors import Unavailable
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import Rewindable
@@ -23,7 +24,7 @@ from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, rea
 from raftcluster.mail.greylist.remote import CALLS
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.rewind import rewind_greylist
-from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 from raftcluster.status import ClusterOverview
 
 TRAINING: Final = (
@@ -136,7 +137,10 @@ class GreylistExtension(Extension, Rewindable):
 
     def worker_facts(self) -> Mapping[str, Value]:
         """Return how a worker answers checks while the node is down."""
-        settings = self.greylist.settings()
+        try:
+            settings = self.greylist.settings()
+        except CANNOT_DECIDE as error:  # After `Unavailable`, the workers go on getting the last facts.
+            raise Unavailable(error.message, subject=error.subject, remedy=error.remedy) from error
         without_node = [settings.without_cluster(), settings.delay, to_format(settings.text)]
         return {"without": without_node, "text": settings.text}
 

@@ -119,7 +119,7 @@ class LocalDecisions(Background):
         }
         """Maps each merge command to the table whose rows it merges, in the order of merging."""
         self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch] = SimpleQueue()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._troubles = QuietLog(log)
         # Only the background thread uses the following attributes.
         self._is_merging = False

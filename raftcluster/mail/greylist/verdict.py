@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from typing import Final
 
+from raftcluster.errors import Excluded, OutcomeUnknown, Removed, StorageRefusal, Unavailable
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.reply import to_reply
+
+CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed, Excluded)
+"""A check that meets one of these errors gets a degraded verdict."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,7 +77,7 @@ class MailLogWriter(Background):
         self._reported = 0
         """The number of those that the log has reported. Used by the thread only."""
         self._queue: deque[MailLogEntry | Decision] = deque()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         """Guards `dropped`."""
         self._write_error = ""
         self._sync_error = ""
