@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Protocol
 
 from raftcluster.calls.call import Call
-from raftcluster.calls.node_connection import NodeConnection, OutgoingCall
+from raftcluster.calls.conversation import OutgoingCall
+from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import RESTART_NODE, NodeTooOld
 from raftcluster.calls.socket_path import lasting_path
@@ -143,4 +144,6 @@ class NodeClient(ABC):
             arguments = {**arguments, "deadline": deadline * NODE_SHARE}
         seconds = self.timeout if deadline is None else deadline
         wait = ANSWER_SECONDS if seconds is None else seconds
-        return OutgoingCall(call, arguments, ident or os.urandom(ID_BYTES), wait, self.patience(seconds))
+        if not ident and not call.is_read_only:
+            ident = os.urandom(ID_BYTES)
+        return OutgoingCall(call, arguments, ident or None, wait, self.patience(seconds))

@@ -9,8 +9,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftcluster.calls.call import Call
+from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import NodeClient
-from raftcluster.calls.node_connection import NodeConnection, OutgoingCall
+from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import CANCEL, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable

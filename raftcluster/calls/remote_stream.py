@@ -15,8 +15,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from raftcluster.calls.call import Call
+from raftcluster.calls.conversation import Disconnected, OutgoingCall
 from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
-from raftcluster.calls.node_connection import Disconnected, NodeConnection, OutgoingCall
+from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
@@ -40,15 +41,8 @@ class RemoteCursor:
     """A `Cursor` and an `AwaitedCursor` over the items of one stream."""
 
     def __init__(
-        self,
-        client: NodeClient,
-        call: Call,
-        arguments: dict[str, Value],
-        origin: Origin | None = None,
-        item_seconds: float = math.inf,
+        self, client: NodeClient, call: Call, arguments: dict[str, Value], origin: Origin | None = None
     ) -> None:
-        """`item_seconds` is the longest wait for each item, and for the end."""
-        self._item_seconds = item_seconds
         self.on_item: Callable[[], None] = lambda: None
         """This is called on the connection's thread when there is something to take."""
         self._client = client
@@ -139,7 +133,7 @@ class RemoteCursor:
 
     def _request(self, patience: float) -> None:
         assert self._connection is not None
-        outgoing = OutgoingCall(self._call, self._arguments, None, self._item_seconds, patience)
+        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, patience)
         self._number = self._connection.send(outgoing, self._on_answer)
 
     def _on_answer(self, kind: int, value: Value) -> None:
@@ -245,8 +239,12 @@ class StreamClient(NodeClient):
 def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list[Value]:
     """Return the items of a stream that is only a long result, and so has the time limit of a call."""
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
-    with RemoteIteration(RemoteCursor(client, call, arguments, item_seconds=seconds)) as items:
-        return list(items)
+    connection = client.connection()
+    try:
+        answer = connection.wait(OutgoingCall(call, arguments, None, seconds, client.patience()), is_listing=True)
+        return list(client.result(connection, call.name, *answer))
+    finally:
+        client.release(connection)
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:

@@ -7,11 +7,14 @@ In the child each of these descriptors becomes one of /dev/null. It is not just 
 has inherited close their descriptors by number, which could be another file's by then. Nothing that the parent shares
 is changed: there is no `shutdown`, `flock` or `epoll_ctl`. What remains are descriptors that only wake threads of the
 parent; they hold nothing.
+
+A server that forks in C, as uWSGI does, skips Python's hooks. What such a child can use calls `notice` first.
 """
 
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cache
@@ -25,11 +28,17 @@ _descriptors: Final[dict[int, tuple[int, int]]] = {}
 _paths: Final[set[str]] = set()
 """Files whose path begins with one of these are released, too."""
 _listeners: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
+_process = os.getpid()
+"""The descriptors, paths and listeners belong to the process with this id."""
+_releasing_process = _process
+"""This is a child's id as soon as it has begun to release what it has inherited."""
+_locks: Final[dict[int, threading.RLock]] = {}
+"""Each process has its own lock, because one that is inherited may be held by a thread that does not exist."""
 
 
 def release(descriptor: int) -> None:
     """Release `descriptor`, a socket or file, in processes that are forked from now on. Thread: any."""
-    _register()
+    _watch()
     _descriptors[descriptor] = _file(descriptor)
 
 
@@ -38,7 +47,7 @@ def release_files(paths: Collection[str]) -> None:
 
     This is for libraries such as LMDB, which do not tell their descriptors.
     """
-    _register()
+    _watch()
     _paths.update(paths)
 
 
@@ -49,17 +58,37 @@ def forget_files(paths: Collection[str]) -> None:
 
 def on_fork(owner: T, listener: Callable[[T], None]) -> None:
     """Call `listener(owner)` in processes that are forked while `owner` exists. Thread: any."""
-    _register()
+    _watch()
     _listeners[owner] = listener
+
+
+def notice() -> None:
+    """If this process is a fork that has not released what it has inherited, do that now. Thread: any."""
+    global _process, _releasing_process
+    process = os.getpid()
+    if process == _process:
+        return
+    with _locks.setdefault(process, threading.RLock()):
+        if _releasing_process != process:  # Otherwise another thread has done it, or a listener is calling.
+            _releasing_process = process
+            try:
+                _release()
+            finally:
+                _process = process
+
+
+def _watch() -> None:
+    """Prepare for a new entry, which must not be taken for one of the parent's."""
+    _register()
+    notice()
 
 
 @cache
 def _register() -> None:
-    os.register_at_fork(after_in_child=_release)
+    os.register_at_fork(after_in_child=notice)
 
 
 def _release() -> None:
-    """In the child, before any other code runs there."""
     found = {*_known(), *_below(tuple(_paths))}
     _descriptors.clear()
     _paths.clear()

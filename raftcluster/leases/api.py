@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from raftcluster.internal import limits
+from raftcluster.internal import forks, limits
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import milliseconds
@@ -78,6 +78,7 @@ class Leases:
         Raises:
             Rejected: The name or a time is invalid, or `on_lost` is a coroutine function.
         """
+        forks.notice()
         check_name(name)
         check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))

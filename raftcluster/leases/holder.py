@@ -38,6 +38,7 @@ from raftcluster.internal import forks, limits
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import current_caller, exempt_from_once, request_id
+from raftcluster.internal.supervision import join_thread
 from raftcluster.internal.waiting.completions import Submit, complete
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.lines import Lines, Outlook
@@ -95,7 +96,7 @@ class Lease:
         self._wait = wait
         self._on_lost = on_lost
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # A signal's handler may close the node or worker.
         self._wake = Flag()
         self._lost = Flag()
         self._lost.set()
@@ -128,6 +129,7 @@ class Lease:
 
         A process may stand still just after it has looked. Use `token` to protect what the job writes against that.
         """
+        forks.notice()
         return not self._lost.is_set() and self._clock() < self._until
 
     @property
@@ -297,7 +299,7 @@ class Lease:
             self._is_inherited = True
             self._why = "this process is a fork, and the lease stays with its parent"
         # The parent's threads do not exist here, so a lock that one of them had taken would never become free.
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._wake = Flag()
         self._lost = Flag()
         self._lost.set()
@@ -307,6 +309,7 @@ class Lease:
     # ---- acquiring
 
     def _check_not_held(self) -> None:
+        forks.notice()
         if not self._lost.is_set():
             raise Rejected(f"{self.name} is held by this lease already", subject=self.name)
 
@@ -529,7 +532,7 @@ class Lease:
     def _join(self) -> None:
         renewer = self._renewer
         if renewer is not None and renewer is not threading.current_thread():
-            renewer.join()
+            join_thread(renewer)
             self._renewer = None
 
     async def _ajoin(self) -> None:

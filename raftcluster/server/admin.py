@@ -447,7 +447,7 @@ class CoreClient(NodeApi):
 
     def connection(self) -> NodeConnection:
         """Return a new connection, so that a client that exits ends its call."""
-        return NodeConnection(choose_socket(self._socket_path), reconnects=False, frame_bytes=limits.FRAME_BYTES)
+        return NodeConnection(choose_socket(self._socket_path), reconnects=False)
 
     def release(self, connection: NodeConnection) -> None:
         """Close the connection of a call that has ended."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
 from uuid import UUID
 
@@ -25,7 +24,7 @@ from raftcluster.server.api import NodeApi, RemoteProposer
 
 
 class CoreWorker(NodeApi, Closing):
-    """The part of `Worker` that every cluster has. All its calls share one connection."""
+    """The part of `Worker` that every cluster has."""
 
     config: WorkerConfig
 
@@ -34,30 +33,24 @@ class CoreWorker(NodeApi, Closing):
     ) -> None:
         super().__init__(path, timeout)
         self._patience = patience
-        self._connection: NodeConnection | None = None
+        self._connections: list[NodeConnection] = []
+        """The first one is the worker's. Threads that make their first calls at the same time add unused ones."""
         self._closed = False
-        self._locks: dict[int, threading.Lock] = {}
         self.config = WorkerConfig(self)
         self._callbacks = Followers()
-        self._begin_leases()
-        forks.on_fork(self, CoreWorker._on_fork)
-
-    @property
-    def _lock(self) -> threading.Lock:
-        """Each process makes its lock at the first use, because gevent may be patched in after a fork."""
-        return self._locks.setdefault(os.getpid(), threading.Lock())
-
-    def _begin_leases(self) -> None:
         self._lease_host = WorkerLeaseHost(self)
         self.lease = Leases(self._lease_host, RemoteLines(self, lease.NAME))
+        forks.on_fork(self, CoreWorker._on_fork)
 
     def _on_fork(self) -> None:
         """Start afresh in the child of a fork, which has none of the parent's threads."""
         self._callbacks = Followers()
-        if self._connection is not None:
-            self._connection = None
+        if self._connections:
+            self._connections = []
             self._lease_host.detach()
-            self._begin_leases()
+            self._lease_host = WorkerLeaseHost(self)
+            # The object stays, because a fork in C may only be noticed within a call of `worker.lease`.
+            Leases.__init__(self.lease, self._lease_host, RemoteLines(self, lease.NAME))
             self.config.on_fork()
 
     @property
@@ -138,34 +131,27 @@ class CoreWorker(NodeApi, Closing):
         Raises:
             Rejected: It is called in a callback, whose thread would wait for itself.
         """
-        if (connection := self._connection) is not None:
+        forks.notice()
+        for connection in self._connections:
             connection.check_may_wait()
         self._callbacks.close()
         self.lease.close()
         self.objects.close()
-        with self._lock:
-            self._closed = True
-            connection = self._connection
-            self._connection = None
-        if connection is not None:
+        self._closed = True
+        for connection in self._connections:
             connection.close()
-            self.config.close()
+        self.config.close()
 
     # ---- For `NodeClient`
 
     def connection(self) -> NodeConnection:
         """Return the worker's connection. Raises `Unavailable` after `close`."""
-        connection = self._connection
-        if connection is None:
-            with self._lock:
-                if self._closed:
-                    raise Unavailable("the worker was closed", subject=self.path)
-                if self._connection is None:
-                    self._connection = NodeConnection(
-                        self._socket_path, reconnects=True, frame_bytes=limits.WORKER_FRAME_BYTES
-                    )
-                connection = self._connection
-        return connection
+        forks.notice()
+        if not self._connections:
+            self._connections.append(NodeConnection(self._socket_path, reconnects=True))
+        if self._closed:  # This comes second, so that `close` finds every connection that is handed out.
+            raise Unavailable("the worker was closed", subject=self.path)
+        return self._connections[0]
 
     def release(self, connection: NodeConnection) -> None:
         """Keep the connection for the next call."""

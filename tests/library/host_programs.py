@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 PATIENT = 30.0
 INTERRUPTS = int(os.environ.get("INTERRUPTS", "600"))
+LONGEST_SECONDS = 100 + INTERRUPTS / 20
 NODE_PROCESSES = []
 
 
@@ -148,20 +149,203 @@ def _code_of_refusal(call):
     return None
 
 
+def _in_child(fork, work):
+    """Fork, and have the child do `work`, which must not fail."""
+    if not (child := fork()):
+        signal.alarm(60)
+        try:
+            work()
+            os._exit(0)
+        finally:
+            traceback.print_exc()
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def _call_in_fork(kind, calls):
+    codes = [_code_of_refusal(call) for call in calls]
+    assert set(codes) == {"forked" if kind == "node" else None}, codes
+
+
 def fork(kind):
     with opened(kind) as program:
         program.work()
-        if not (child := os.fork()):
-            signal.alarm(60)
-            try:
-                codes = [_code_of_refusal(call) for call in program.calls()]
-                print(codes, file=sys.stderr)
-                os._exit(set(codes) != {"forked" if kind == "node" else None})
-            finally:
-                traceback.print_exc()
-                os._exit(2)
-        assert os.waitpid(child, 0)[1] == 0
+        _in_child(os.fork, lambda: _call_in_fork(kind, program.calls()))
         program.work()
+
+
+def fork_in_c(kind):
+    """Fork without Python's hooks, as uWSGI does. Any call may be the child's first."""
+    import asyncio
+    import ctypes
+
+    # A thread that has asked for the GIL at the moment of such a fork would hang the child's interpreter.
+    sys.setswitchinterval(PATIENT)
+    c_fork = ctypes.PyDLL(None).fork
+    with opened(kind) as program:
+        program.work()
+        asyncio.run(program.awork())
+        for call in [*program.calls(), lambda: asyncio.run(program.awork())]:
+            _in_child(c_fork, lambda call=call: _call_in_fork(kind, [call]))
+        with program.host.lease("parent", seconds=600) as lease:
+            _in_child(c_fork, lease.release)
+            _in_child(c_fork, program.host.close)
+            assert [each.name for each in program.host.lease.list(consistency="linearizable")] == ["parent"]
+        program.work()
+
+
+def daemon(kind):
+    """Close all descriptors, with and without a fork before it. The files that get their numbers stay untouched."""
+    import asyncio
+    import gc
+    import socket
+
+    def close_all_and_call():
+        os.closerange(3, 1_000)
+        own = [each for _ in range(40) for each in socket.socketpair()]
+        _call_in_fork(kind, [*program.calls(), lambda: asyncio.run(program.awork())])
+        gc.collect()
+        for first, second in zip(own[::2], own[1::2], strict=True):
+            first.send(b"ours")
+            second.send(b"ours")
+            assert [first.recv(100), second.recv(100)] == [b"ours", b"ours"]
+        for each in own:
+            each.close()
+
+    with opened(kind) as program:
+        program.work()
+        asyncio.run(program.awork())
+        _in_child(os.fork, lambda: [close_all_and_call() for _ in range(2)])
+        program.work()
+
+
+def _inner_call(kind, program):
+    """Make a call that interrupts another. A worker answers it; a node may also refuse it at once."""
+    from raftcluster import Unavailable
+
+    def check():
+        verdict = program.host.greylist.check(**MAIL, deadline=PATIENT)
+        assert not verdict.degraded or (kind, verdict.reason) == ("node", "unavailable")
+
+    try:
+        random.choice([*program.calls()[:6], check])()
+    except Unavailable as error:
+        if (kind, error.subject) != ("node", "thread"):
+            raise
+
+
+def signal_handlers(kind):
+    handled = []
+    with opened(kind) as program:
+        program.work()
+        signal.signal(signal.SIGALRM, lambda *_: handled.append(_inner_call(kind, program)))
+        for number in range(INTERRUPTS):
+            call = random.choice(program.calls())
+            signal.setitimer(signal.ITIMER_REAL, 10 ** random.uniform(-5.5, -3))
+            while len(handled) == number:
+                call()
+
+
+def destructors(kind):
+    """The garbage collector runs a destructor at any allocation, on the program's thread or on one of the library."""
+    import gc
+    import threading
+
+    destroyed = []
+    errors = []
+    sys.unraisablehook = lambda unraisable: errors.append(unraisable.exc_value)
+
+    class Session:
+        def __init__(self):
+            self.cycle = self
+
+        def __del__(self):
+            destroyed.append(None)
+            if threading.current_thread() is threading.main_thread():
+                _inner_call(kind, program)
+            else:
+                _code_of_refusal(lambda: program.host.config.get("a/b"))
+
+    with opened(kind) as program:
+        program.work()
+        gc.freeze()
+        for number in range(INTERRUPTS // 3):
+            call = random.choice(program.calls())
+            gc.set_threshold(1_000)
+            gc.collect()
+            Session()
+            gc.set_threshold(random.randint(1, 30))
+            call()
+            if len(destroyed) == number:
+                gc.collect()
+        gc.set_threshold(1_000)
+    assert errors == []
+
+
+def at_exit(kind):
+    """End without closing anything, and make calls from `atexit` and from the destructor of a global."""
+    import asyncio
+    import atexit
+    import ctypes
+    import types
+
+    class Settings:
+        def __del__(self, write=os.write, mail=MAIL, deadline=PATIENT):
+            verdict = program.host.greylist.check(**mail, deadline=deadline)
+            write(1, b"degraded " if verdict.degraded else f"{verdict.action} ".encode())
+            program.host.close()
+            write(1, b"closed")
+
+    def last_calls():
+        program.check()
+        program.visits.add()
+        os.write(1, b"atexit ")
+
+    atexit.register(last_calls)
+    never_left = opened(kind)
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(never_left))  # A worker's node then runs until this process has ended.
+    program = never_left.__enter__()
+    asyncio.run(program.awork())
+    program.host.on_leader(id)
+    program.host.config.apply("a/", id)
+    assert program.host.lease("held", seconds=600).acquire()
+    module = sys.modules["settings"] = types.ModuleType("settings")
+    module.settings = Settings()
+
+
+def default_sigpipe(kind):
+    """SIGPIPE ends the process, as in many filters, and the other ends of its sockets go away."""
+    import asyncio
+    import socket
+
+    import raftcluster
+    from raftcluster.testing import Cluster
+
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    with opened(kind) as program:
+        asyncio.run(program.awork())
+        program.work()
+        if kind == "worker":
+            NODE_PROCESSES[0].kill()
+            NODE_PROCESSES[0].wait()
+            assert program.host.greylist.check(**MAIL, deadline=0.1).degraded
+            assert asyncio.run(program.host.greylist.acheck(**MAIL, deadline=0.1)).degraded
+            return
+        with socket.socket(socket.AF_UNIX) as deaf:
+            deaf.connect("data/control.sock")
+            deaf.shutdown(socket.SHUT_RD)
+            deaf.send(b"\0\0\0\1\x90")
+            assert raftcluster.Client("data/control.sock").status()
+    with Cluster(3, replay=False) as cluster:
+        leader = cluster[cluster.leader()]
+
+        def break_links(replica):
+            for link in leader._runtime._links._links.values():
+                link._socket.shutdown(socket.SHUT_WR)
+            leader._runtime._links.probe(float("inf"))
+
+        leader._runtime.call(break_links, deadline=PATIENT)
+        leader.config.set("a/b", 1, deadline=PATIENT)
 
 
 def chdir(kind):
@@ -348,6 +532,6 @@ if __name__ == "__main__":
 
     name, kind = sys.argv[1:]
     if name != "serve":
-        faulthandler.dump_traceback_later(100 + INTERRUPTS / 20, exit=True)
+        faulthandler.dump_traceback_later(LONGEST_SECONDS, exit=True)
     random.seed(os.environ.get("SEED", "1"))
     globals()[name](kind)

@@ -18,7 +18,7 @@ from tests.support.helpers import SEED, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 PROGRAMS = """interrupts fork chdir gevent_before_import gevent_after_import uvloop_policy cancellation full_executor
-node_down node_paused busy_threads""".split()
+node_down node_paused busy_threads fork_in_c daemon signal_handlers destructors at_exit default_sigpipe""".split()
 
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
@@ -28,5 +28,9 @@ def test_no_call_hangs(tmp_path: Path, program: str, kind: str) -> None:
     print(f"SEED={SEED}")
     raftcluster.init(tmp_path / "data", cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     command = [sys.executable, host_programs.__file__, program, kind]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=host_programs.LONGEST_SECONDS + 20
+    )
     assert done.returncode == 0, done.stderr
+    if program == "at_exit":  # Python ignores the errors of code that runs so late.
+        assert done.stdout.split() == ["atexit", "defer" if kind == "worker" else "degraded", "closed"], done.stderr

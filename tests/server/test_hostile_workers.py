@@ -254,7 +254,7 @@ def test_the_server_keeps_sweeping_without_new_threads(
         with Worker(server.path) as worker:
             assert worker.about()
             node.greylist.configure({"delay": 240})
-            eventually(lambda: worker.connection().about["without"][1] == 240, what="it is told")  # type: ignore[index]
+            eventually(lambda: worker.about()["without"][1] == 240, what="it is told")
     finally:
         server.close()
 

@@ -99,7 +99,7 @@ def test_the_author_is_the_user_id_from_the_kernel(node: LocalNode, tmp_path: Pa
     server = WorkerServer(node, tmp_path / "few.sock", users={os.getuid() + 1})
     server.start()
     with Worker(server.path, patience=0.2) as worker:
-        eventually(lambda: worker.connection()._failure, what="the node has answered")
+        eventually(lambda: worker.greylist.check(**MAIL).reason == MissingPrivilege.code, what="the node has answered")
         with pytest.raises(MissingPrivilege, match="may not ask"):
             worker.call("config.keys")
     eventually(lambda: server.stats().get("refused", 0) > 0)
@@ -238,7 +238,7 @@ def test_arguments_that_are_not_serializable_are_refused_in_the_worker(worker: W
     with pytest.raises(FrameError, match="not serializable"):
         worker.config.set("a", object())
     with pytest.raises(FrameError, match="a frame has at most"):
-        worker.config.set("a", "x" * limits.WORKER_FRAME_BYTES)
+        worker.config.set("a", "x" * limits.FRAME_BYTES)
     with pytest.raises(Rejected, match=r"config\.get"):
         worker.call("config.get", name="x")
     assert worker.config.keys() == []
@@ -404,7 +404,7 @@ def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPat
             told.append(error)
 
     assert worker.call("config.revision") == 0
-    monkeypatch.setattr("raftcluster.calls.node_connection.packed_request", closed_meanwhile)
+    monkeypatch.setattr("raftcluster.calls.conversation.packed_request", closed_meanwhile)
     threading.Thread(target=ask, daemon=True).start()
     eventually(lambda: told, what="it is told")
     assert isinstance(told[0], Unavailable)

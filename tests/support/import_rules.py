@@ -138,7 +138,7 @@ OWNERS = {
     " raftcluster.mail.greylist.dns.resolver raftcluster.mail.postfix.probes"
     " raftcluster.mail.greylist.dns.spf",  # only to convert addresses
     "_socket": "raftcluster.mail.greylist.lists.networks raftcluster.mail.greylist.dns.wire"
-    " raftcluster.mail.greylist.dns.nameservers",
+    " raftcluster.mail.greylist.dns.nameservers raftcluster.calls.guarded_socket",
     "spftrace": "raftcluster.mail.greylist.dns.spf raftcluster.mail.greylist.dns.spf_compiler",
     "ssl": "raftcluster.transport.tls",
     "tornado": "raftcluster.server.web.routes raftcluster.server.web.server raftcluster.server.web.waiting",

@@ -9,13 +9,13 @@ import asyncio
 import contextlib
 import contextvars
 import math
-import os
 import queue
 import threading
 from collections.abc import Callable, Hashable
 from typing import Any, Final, TypeVar
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal import forks
 from raftcluster.internal.waiting.call_slots import CallSlots
 
 T = TypeVar("T")
@@ -29,7 +29,7 @@ ABANDONED_SECONDS: Final = 2.0
 _slots: Final = CallSlots()
 _idle: Final[list[queue.SimpleQueue[_Work]]] = []
 """The inbox of each thread that waits for a call."""
-os.register_at_fork(after_in_child=_idle.clear)
+forks.on_fork(_slots, lambda _: _idle.clear())
 
 
 async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
@@ -74,6 +74,7 @@ async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[floa
 
 
 def _hand_over(work: _Work) -> None:
+    forks.notice()
     try:
         inbox = _idle.pop()
     except IndexError:

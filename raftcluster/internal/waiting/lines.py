@@ -114,6 +114,7 @@ class Lines:
         async def blocking_attempt(is_repeated: bool) -> T:
             return attempt(is_repeated)
 
+        forks.notice()
         # A thread begins with an attempt wherever it stands, because that refuses a thread which must not wait.
         waiter = _Waiter(ThreadWake(), blocking_look, blocking_attempt, is_invited=True)
         try:
@@ -126,6 +127,7 @@ class Lines:
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
         """Do the same as `wait`, from asyncio. An attempt that is cancelled must give back what it has got."""
+        forks.notice()
         return await self._wait(name, seconds, _Waiter(TaskWake(), look, attempt))
 
     def signal(self, index: int = 0) -> None:

@@ -1,8 +1,8 @@
 """The greylist in a worker, which adds checks to the calls of `remote`.
 
-A check always returns a verdict, as `Greylist.check` does. While the node is down, the last known value of the setting
-`on_unavailable` decides, and mail passes if the worker has never reached its node. A check with an `instance`
-counts once, however often it is repeated.
+A check always returns a verdict, as `Greylist.check` does. If the node does not decide it, the reason is logged, and
+the value of the setting `on_unavailable` that the program has last known decides. Mail passes if the program has never
+reached its node. A check with an `instance` counts once, however often it is repeated.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection, OutgoingCall
-from raftcluster.calls.protocol import VALUE
+from raftcluster.calls.conversation import OutgoingCall
+from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.protocol import ERROR, VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Unavailable
+from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.waiting.flags import Flag
 from raftcluster.mail.greylist.answer_sheet import AnswerSheet, check_mail, check_types, check_valid, to_mails
 from raftcluster.mail.greylist.batches import OnAnswers, answer_one
-from raftcluster.mail.greylist.decider import CANNOT_DECIDE
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
-from raftcluster.mail.greylist.verdict import Verdict, undecided
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
+from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, FrameError)
 """A check is not sent if too many calls are pending, or if it is larger than a frame."""
@@ -66,7 +66,7 @@ class WorkerGreylist(RemoteGreylist):
         Returns:
             The verdict. If the node is down or does not answer in time, or too many calls are pending, the verdict is
             `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local`, and if the
-            worker has never reached its node, the mail passes.
+            program has never reached its node, the mail passes.
 
         Raises:
             Rejected: The client is no IP address, the recipient is empty, an argument has the wrong type, or the caller
@@ -159,10 +159,14 @@ class WorkerGreylist(RemoteGreylist):
         """
         connection = self._client.connection()
         connection.check_may_wait()
-        done = Flag()
-        sheet = self._submit_all(mails, done.set, deadline)
-        done.wait(deadline + GRACE_SECONDS)
-        return sheet.verdicts(lambda mail: _without_node(connection, mail, connection.overdue_error(CHECK)))
+        checks = [self._outgoing(_to_fields(mail), deadline) for mail in _valid_mails(mails, deadline)]
+        try:
+            answers = connection.wait_all(checks)
+        except Unavailable as error:
+            answers = [(ERROR, error)] * len(checks)
+        return [
+            self._verdict(connection, check.arguments, *answer) for check, answer in zip(checks, answers, strict=True)
+        ]
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Do the same as `check_many`, from asyncio."""
@@ -173,7 +177,12 @@ class WorkerGreylist(RemoteGreylist):
             with suppress(RuntimeError):  # The loop is closed.
                 loop.call_soon_threadsafe(done.set)
 
-        sheet = self._submit_all(mails, on_done, deadline)
+        sheet = AnswerSheet(_valid_mails(mails, deadline), on_done)
+        connection = self._client.connection()
+        try:
+            self.submit_many(sheet.put, sheet.mails, deadline=deadline)
+        except Unavailable as error:
+            return [_without_node(connection, mail, error) for mail in sheet.mails]
         await done.wait()
         return sheet.verdicts()
 
@@ -193,7 +202,7 @@ class WorkerGreylist(RemoteGreylist):
             Unavailable: The worker is closed, or the mails do not fit beside its pending calls.
         """
         mails = to_mails(mails)
-        check_deadline(deadline)
+        _check_limits(mails, deadline)
         connection = self._client.connection()
         connection.check_room(len(mails))
         for place, mail in enumerate(mails):
@@ -207,17 +216,6 @@ class WorkerGreylist(RemoteGreylist):
             except RaftclusterError as error:
                 callback((place,), (error,))
 
-    def _submit_all(self, mails: Iterable[Mail], on_done: Callable[[], None], deadline: float) -> AnswerSheet:
-        sheet = AnswerSheet(to_mails(mails), on_done)
-        for place, mail in enumerate(sheet.mails):
-            check_mail(mail, place)
-        connection = self._client.connection()
-        try:
-            self.submit_many(sheet.put, sheet.mails, deadline=deadline)
-        except Unavailable as error:
-            sheet.put(range(len(sheet.mails)), [_without_node(connection, mail, error) for mail in sheet.mails])
-        return sheet
-
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Return the call for a check.
 
@@ -230,7 +228,9 @@ class WorkerGreylist(RemoteGreylist):
         fields.append(deadline)
         if not is_check(fields):
             check_deadline(deadline)
-            check_types(_to_mail(fields))
+            mail = _to_mail(fields)
+            check_types(mail)
+            fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # It may be bytes.
         return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline))
 
     def _verdict(self, connection: NodeConnection, fields: list[Value], kind: int, value: Value) -> Verdict:
@@ -245,6 +245,27 @@ class WorkerGreylist(RemoteGreylist):
         return _without_node(connection, _to_mail(fields), value)
 
 
+def _valid_mails(mails: Iterable[Mail], deadline: float) -> list[Mail]:
+    """Return the mails as a list. Raises `Rejected` unless all of them can be checked."""
+    mails = to_mails(mails)
+    for place, mail in enumerate(mails):
+        check_mail(mail, place)
+    _check_limits(mails, deadline)
+    return mails
+
+
+def _check_limits(mails: list[Mail], deadline: float) -> None:
+    check_deadline(deadline)
+    if len(mails) > limits.WORKER_PENDING:
+        remedy = f"send at most {limits.WORKER_PENDING} at a time"
+        raise Rejected(f"{len(mails)} checks are too many for a worker", subject="mails", remedy=remedy)
+
+
+def _to_fields(mail: Mail) -> list[Value]:
+    client, client_name, sender, recipient, instance, authenticated, spf_pass, helo, _ = mail
+    return [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
+
+
 def _to_mail(fields: list[Value]) -> Mail:
     client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, *_ = fields
     return Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
@@ -252,7 +273,7 @@ def _to_mail(fields: list[Value]) -> Mail:
 
 def _without_node(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
     """Return the verdict for a check that the node has not decided, unless the node would have refused it."""
-    if connection.about is not None and "without" not in connection.about:  # The cluster has no mail.
+    if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no mail.
         raise error
     check_valid(mail)
     return _undecided(connection, mail, error)
@@ -261,9 +282,11 @@ def _without_node(connection: NodeConnection, mail: Mail, error: RaftclusterErro
 def _undecided(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
     if mail.authenticated:
         return Verdict(action="pass", reason="authenticated")
-    about = connection.about or {}
+    about = connection.last_facts
     if "without" not in about:
         _warnings.warning(f"mail passes without greylisting, because this worker has never reached its node: {error}")
         return Verdict(action="pass", reason=error.code, degraded=True)
     action, delay, text = about["without"]
+    effect = "passes without greylisting" if action == "pass" else "is deferred"
+    _warnings.warning(f"mail {effect}, because the node has not decided: {error}", kind=type(error).__name__)
     return undecided(action, error.code, delay, about.get("text", text), mail.recipient)

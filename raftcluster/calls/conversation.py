@@ -1,0 +1,234 @@
+"""The rules of a call, from its start to its answer. This module reads no socket and no clock.
+
+1. A call is sent once the node has greeted a socket, in the form that the node's release takes.
+2. It waits for its answer until its deadline, and for a node that is down only for its patience.
+3. If a worker loses its socket, the calls that change nothing or carry a request id are repeated on the next one. The
+   outcome of the others is unknown. A client of the control socket repeats nothing.
+4. A call without an answer gets an error that tells whether the node may have executed it.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+from raftcluster.calls.call import Call
+from raftcluster.calls.known_node import MINOR_0_5, KnownNode
+from raftcluster.calls.protocol import CANCEL, END, ERROR, ITEM, MORE, VALUE, packed_request
+from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
+from raftcluster.codec import Value, unpack
+from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.internal import limits
+
+log = logging.getLogger("raftcluster.workers")
+
+Answer = tuple[int, Value]
+"""The kind and the value of an answer. The value of an ERROR is the exception."""
+OnAnswer = Callable[[int, Value], None]
+"""Gets the two parts of an `Answer`. It is called on the thread that reads the socket, so it must not block."""
+
+
+class Disconnected(OutcomeUnknown):
+    """The connection was lost; the node may have executed the call."""
+
+
+class OutgoingCall(NamedTuple):
+    """A call with its limits."""
+
+    call: Call
+    arguments: Value
+    id: bytes | None
+    """The request id."""
+    seconds: float
+    """Its deadline, from now. A stream has this long for each item."""
+    patience: float
+    """The time for which it waits for a node that is down."""
+
+
+class PendingCall:
+    """A call that has begun. Its times are those of the monotonic clock."""
+
+    __slots__ = ("answer", "deadline", "is_sent", "items", "number", "on_answer", "outgoing", "packed", "since")
+
+    def __init__(self, number: int, outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None) -> None:
+        """Raises `FrameError` if the arguments cannot be sent."""
+        call, arguments, ident, seconds, _ = outgoing
+        is_plain = call.shortcut is not None and call.shortcut.is_valid(arguments)
+        self.packed = packed_request(number, call.name, arguments, ident, limits.FRAME_BYTES, is_plain)
+        self.number = number
+        self.outgoing = outgoing
+        self.on_answer = on_answer
+        self.since = now
+        self.deadline = now + seconds
+        self.is_sent = False
+        self.answer: Answer | None = None
+        self.items: list[Value] | None = None
+        """If the caller sets a list here, the items of a stream are collected in it, and become one VALUE."""
+
+
+class Conversation:
+    """The pending calls of one thread, which it sends on one socket at a time. Only that thread may use it."""
+
+    __slots__ = ("_down_since", "_is_accepted", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
+
+    def __init__(self, node: KnownNode) -> None:
+        self.pending: dict[int, PendingCall] = {}
+        self.out: list[bytes] = []
+        """These messages are to be written next."""
+        self.is_clean = True
+        """False once a call was given up to which the node may still answer."""
+        self._node = node
+        self._unsent: list[PendingCall] = []
+        """These calls have their messages in `out`."""
+        self._minor: int | None = None
+        """The release that has greeted the present socket, or None if there is no such socket."""
+        self._is_accepted = False
+        """True while a node that is known to run has a socket, which it may be too busy to greet."""
+        self._down_since = -math.inf
+
+    # ---- What the callers do
+
+    def add(self, pending: PendingCall) -> None:
+        """Begin a call."""
+        self.pending[pending.number] = pending
+        if self._minor is not None:
+            self._queue(pending, self._minor)
+
+    def notify(self, number: int, method: str, arguments: Value) -> None:
+        """Send MORE or CANCEL about a stream."""
+        if method == CANCEL:
+            self.pending.pop(number, None)
+        if self._minor is not None:
+            self.out.append(packed_request(number, method, arguments, None))
+
+    def fail_all(self, text: str) -> None:
+        """End all calls with an error that has this text."""
+        for pending in list(self.pending.values()):
+            self._give_up(pending, self._error(pending, text))
+
+    # ---- What happens on the socket
+
+    def on_socket(self, minor: int | None) -> None:
+        """Note that there is a socket. Once a node has greeted it with its release `minor`, the calls are sent."""
+        self._minor = minor
+        self._is_accepted = self._node.about is not None
+        if minor is not None:
+            for pending in list(self.pending.values()):
+                self._queue(pending, minor)
+
+    def on_written(self) -> None:
+        """Note that the messages in `out` may reach the node."""
+        for pending in self._unsent:
+            pending.is_sent = True
+        self._unsent.clear()
+        self.out.clear()
+
+    def on_answer(self, number: int, kind: int, value: Value, now: float) -> None:
+        """Pass on a message of the node. It may be about a call that has ended."""
+        pending = self.pending.get(number)
+        if pending is None:
+            return
+        if kind != ITEM:
+            del self.pending[number]
+            if kind == END and pending.items is not None:
+                _deliver(pending, VALUE, pending.items)
+            else:
+                _deliver(pending, kind, value)
+            return
+        pending.deadline = now + pending.outgoing.seconds
+        if pending.items is not None:
+            pending.items.append(value)
+            if len(pending.items) % (limits.WORKER_WINDOW // 2) == 0:
+                self.notify(number, MORE, limits.WORKER_WINDOW // 2)
+            return
+        if pending.on_answer is None:  # A stream was asked for as a call, which gets only the first item.
+            del self.pending[number]
+            self.is_clean = False
+        _deliver(pending, kind, value)
+
+    def on_no_socket(self, now: float) -> None:
+        """Note that the socket is lost, or that none could be made. The calls that cannot be repeated fail."""
+        if self._minor is not None:
+            self._down_since = now
+        self._minor = None
+        self._is_accepted = False
+        self._unsent.clear()
+        self.out.clear()
+        for pending in list(self.pending.values()):
+            call = pending.outgoing.call
+            if self._node.is_worker and pending.items == []:  # A long result that has not begun is asked for again.
+                pending.is_sent = False
+            if not self._node.is_worker or (pending.is_sent and (call.is_stream or not call.repeatable)):
+                self._give_up(pending, self._error(pending, "the node has disconnected"))
+
+    # ---- What time does
+
+    def expire(self, now: float) -> float:
+        """Fail the calls that are overdue, and return the seconds until the next one may be."""
+        next_end = math.inf
+        is_down = self._minor is None and not self._is_accepted
+        for pending in list(self.pending.values()):
+            end = pending.deadline
+            if is_down:
+                end = min(end, max(pending.since, self._down_since) + pending.outgoing.patience)
+            if now >= pending.deadline:
+                self._give_up(pending, self._time_out(pending))
+            elif now >= end:
+                self._give_up(pending, self._error(pending, "the node is down"))
+            elif end < next_end:
+                next_end = end
+        return next_end - now
+
+    # ---- Inside
+
+    def _queue(self, pending: PendingCall, minor: int) -> None:
+        try:
+            self.out.append(pending.packed if minor >= MINOR else self._for_release(pending, minor))
+        except (NodeTooOld, FrameError) as error:
+            self._give_up(pending, error)
+        else:
+            self._unsent.append(pending)
+
+    def _for_release(self, pending: PendingCall, minor: int) -> bytes:
+        """Return the call's message for an older node. Raises `NodeTooOld` or `FrameError` if it cannot take it."""
+        has_small_frames = self._node.is_worker and minor < MINOR_0_5
+        frame_bytes = limits.WORKER_FRAME_BYTES if has_small_frames else limits.FRAME_BYTES
+        number, name, arguments, ident = unpack(pending.packed)
+        return packed_request(number, name, for_older_node(minor, name, arguments), ident, frame_bytes, is_plain=True)
+
+    def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:
+        del self.pending[pending.number]
+        if pending.is_sent:
+            self.is_clean = False
+        _deliver(pending, ERROR, error)
+
+    def _time_out(self, pending: PendingCall) -> RaftclusterError:
+        """Return the error for a call whose deadline has passed. Unlike `Disconnected`, it ends a stream for good."""
+        error = self._error(pending, "no answer came in time")
+        if pending.outgoing.call.is_stream and isinstance(error, Disconnected):
+            return Unavailable(error.message, subject=error.subject, remedy="ask again")
+        return error
+
+    def _error(self, pending: PendingCall, text: str) -> RaftclusterError:
+        """Return the error for a call that has got no answer."""
+        node = self._node
+        call = pending.outgoing.call
+        if not pending.is_sent and self._minor is None and not self._is_accepted and not node.is_closed:
+            return node.unreachable_error()
+        is_read = pending.items is not None or (call.is_read_only and not call.is_stream)
+        if not pending.is_sent or (is_read and node.is_worker):
+            return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="ask again")
+        remedy = "look at `raftcluster status` before you repeat it"
+        return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=remedy)
+
+
+def _deliver(pending: PendingCall, kind: int, value: Value) -> None:
+    if pending.answer is None:
+        pending.answer = (kind, value)
+    if pending.on_answer is not None:
+        try:
+            pending.on_answer(kind, value)
+        except Exception:  # Other callers need this socket, too.
+            log.exception("a caller's callback failed")

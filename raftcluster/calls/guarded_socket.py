@@ -1,0 +1,127 @@
+"""A socket that stays harmless whatever the program around it does.
+
+A program may fork, close all its descriptors to become a daemon, restore the default action of SIGPIPE, or have gevent
+or eventlet patch the standard library at any time.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import select
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from raftcluster.internal import forks
+
+RECEIVE_BYTES: Final = 65_536
+MAX_WAIT_SECONDS: Final = 3_600.0
+"""A longer wait is made in parts, because the system's time limits are bounded."""
+
+
+class GuardedSocket:
+    """A Unix socket that never blocks. It is closed when it is collected, and in the child of a fork."""
+
+    def __init__(self, socket: _socket.socket) -> None:
+        """`socket` is of the class that no library patches, so that it belongs to no thread and no event loop."""
+        socket.setblocking(False)
+        self._inode = os.fstat(socket.fileno()).st_ino
+        self._socket = socket
+        forks.on_fork(self, GuardedSocket.close)
+
+    @classmethod
+    def connect(cls, path: str) -> GuardedSocket:
+        """Return a socket that is connected to `path`. Raises `OSError`."""
+        socket = _socket.socket(_socket.AF_UNIX)
+        try:
+            socket.setblocking(False)
+            socket.connect(path)
+        except BaseException:
+            socket.close()
+            raise
+        return cls(socket)
+
+    @classmethod
+    def pair(cls) -> tuple[GuardedSocket, GuardedSocket]:
+        """Return two sockets that are connected to each other. Raises `OSError`."""
+        first, second = _socket.socketpair()
+        return cls(first), cls(second)
+
+    def is_open(self) -> bool:
+        """Return False if the socket is closed. If the program has closed it, its number may be another file's now."""
+        try:
+            if os.fstat(self._socket.fileno()).st_ino == self._inode:
+                return True
+        except OSError as error:
+            raise_if_from_handler(error)
+        self._socket.detach()
+        return False
+
+    def fileno(self) -> int:
+        """Return the descriptor, or -1 if the socket is known to be closed."""
+        return self._socket.fileno()
+
+    def send(self, data: bytes | bytearray) -> int | None:
+        """Send as much as fits, and return the number of bytes, or None if the connection has ended."""
+        try:
+            return self._socket.send(data, _socket.MSG_NOSIGNAL)
+        except BlockingIOError:
+            return 0
+        except OSError as error:
+            raise_if_from_handler(error)
+            return None
+
+    def receive(self) -> bytes | None:
+        """Return the bytes that have arrived, which may be none, or None if the connection has ended."""
+        try:
+            return self._socket.recv(RECEIVE_BYTES) or None
+        except BlockingIOError:
+            return b""
+        except OSError as error:
+            raise_if_from_handler(error)
+            return None
+
+    def interrupt(self) -> None:
+        """End the connection, so that a thread that waits for it wakes."""
+        if self.is_open():
+            with suppress(OSError):
+                self._socket.shutdown(_socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close this process's descriptor. The parent of a fork keeps its connection."""
+        if self.is_open():
+            self._socket.close()
+
+    def __del__(self) -> None:
+        # The constructor may have been interrupted, and at the exit Python may have emptied the modules already.
+        try:
+            self.close()
+        except (AttributeError, TypeError):
+            return
+
+
+def raise_if_from_handler(error: OSError) -> None:
+    """Raise an error that is not the system's. A program's handler of SIGALRM often raises `TimeoutError`."""
+    if error.errno is None or isinstance(error, TimeoutError):
+        raise error
+
+
+def wait_for_sockets(readable: Sequence[GuardedSocket], writable: GuardedSocket | None, seconds: float) -> None:
+    """Wait until a socket can be read, or the one of them that is `writable` can be written, or `seconds` have passed.
+
+    The function of `select` is looked up each time, so that it lets other greenlets run once it is patched.
+    """
+    seconds = min(seconds, MAX_WAIT_SECONDS)
+    descriptors = [socket.fileno() for socket in readable]
+    if seconds <= 0 or -1 in descriptors:
+        return
+    if not hasattr(select, "poll"):  # eventlet removes it.
+        select.select(descriptors, [] if writable is None else [writable.fileno()], [], seconds)
+        return
+    poll = select.poll()
+    for descriptor in descriptors:
+        poll.register(descriptor, select.POLLIN)
+    if writable is not None:
+        poll.modify(writable.fileno(), select.POLLIN | select.POLLOUT)
+    poll.poll(seconds * 1_000)

@@ -1,0 +1,160 @@
+"""One socket to a node. It writes the messages of a `Conversation`, and reads the node's answers and facts."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import time
+
+from raftcluster.calls import control_protocol_0_1
+from raftcluster.calls.conversation import Conversation
+from raftcluster.calls.guarded_socket import GuardedSocket, raise_if_from_handler, wait_for_sockets
+from raftcluster.calls.known_node import MINOR_0_5, KnownNode, minor_of
+from raftcluster.calls.protocol import (
+    ERROR,
+    HELLO,
+    OPENING,
+    VERSION,
+    FrameReader,
+    answer,
+    frames,
+    packed_request,
+    revive,
+)
+from raftcluster.calls.releases import MINOR
+from raftcluster.codec import Value
+from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
+from raftcluster.internal import limits
+
+log = logging.getLogger("raftcluster.workers")
+
+
+class NodeSocket:
+    """A socket to a node. One thread at a time uses it, and only `wait` blocks."""
+
+    def __init__(self, node: KnownNode, socket: GuardedSocket) -> None:
+        self.socket = socket
+        self.minor: int | None = None
+        """The number of the node's release, once it has greeted this socket with its facts."""
+        self._node = node
+        self._about: dict[str, Value] | None = None
+        self._reader = FrameReader(limits.FRAME_BYTES)
+        self._unwritten = bytearray(OPENING)
+
+    @classmethod
+    def connect(cls, node: KnownNode) -> NodeSocket | None:
+        """Return a new socket. If none can be made, return None and leave the reason in `node.failure`."""
+        socket = _connect(node)
+        return None if socket is None else cls(node, socket)
+
+    def write(self, conversation: Conversation) -> None:
+        """Write as much as fits. If the node has gone, `read` finds that, and the new calls count as not sent."""
+        if conversation.out:
+            if self._node.is_0_1:
+                self._unwritten += b"".join(map(control_protocol_0_1.request, conversation.out))
+            else:
+                self._unwritten += b"".join(frames(conversation.out))
+        if self._unwritten:
+            count = self.socket.send(self._unwritten)
+            del self._unwritten[:count]
+            if count is None:
+                conversation.out.clear()
+                return
+        conversation.on_written()
+
+    def wait(self, seconds: float, *others: GuardedSocket) -> None:
+        """Wait until there is something to read here or on the `others`, or room for what is still to be written."""
+        wait_for_sockets((self.socket, *others), self.socket if self._unwritten else None, seconds)
+
+    def read(self, conversation: Conversation) -> bool:
+        """Pass on what has arrived. If the connection has ended, close the socket and return False."""
+        data = self.socket.receive()
+        if data is not None and self._take(data, conversation):
+            return True
+        self.socket.close()
+        conversation.on_no_socket(time.monotonic())
+        return False
+
+    def _take(self, data: bytes, conversation: Conversation) -> bool:
+        """Read the frames that `data` completes. Return False if the socket is of no further use."""
+        self._reader.feed(data)
+        try:
+            while (messages := self._reader.next()) is not None:
+                if not self._on_frame(messages, conversation):
+                    return False
+        except FrameError as error:
+            log.warning("malformed data from the node at %s: %s", self._node.path, error)
+            return False
+        return True
+
+    def _on_frame(self, messages: list[Value], conversation: Conversation) -> bool:
+        if self._about is None and not self._node.is_worker and control_protocol_0_1.is_answer(messages):
+            if not self._node.is_0_1:
+                return self._connect_to_0_1(conversation)
+            kind, value = messages
+            messages = [[number, control_protocol_0_1.KINDS.index(kind), value] for number in conversation.pending]
+        elif self._about is not None:
+            # Another socket may have brought older facts meanwhile, which it had kept while it was idle.
+            self._node.learn(self._about)
+        now = time.monotonic()
+        for message in messages:
+            number, kind, value = answer(message)
+            if number:
+                conversation.on_answer(number, kind, revive(value) if kind == ERROR else value, now)
+            elif kind == ERROR:
+                self._on_refusal(value)
+                return False
+            elif isinstance(value, dict) and value.get("version") == VERSION:
+                self._on_facts(value, conversation)
+            else:
+                text = "the node has an incompatible version"
+                self._node.failure = Rejected(text, subject=self._node.path, remedy="restart this process")
+                return False
+        return True
+
+    def _on_refusal(self, described: Value) -> None:
+        self._node.failure = revive(described)
+        if isinstance(facts := described.get("facts"), dict):
+            self._node.remember(facts)
+
+    def _on_facts(self, about: dict[str, Value], conversation: Conversation) -> None:
+        self._about = about
+        self._node.learn(about)
+        if self.minor is None:
+            self.minor = minor_of(about)
+            self._node.failure = None
+            if self._node.is_worker and self.minor >= MINOR_0_5:
+                self._unwritten += b"".join(frames([packed_request(1, HELLO, MINOR, None)]))
+            conversation.on_socket(self.minor)
+
+    def _connect_to_0_1(self, conversation: Conversation) -> bool:
+        """Connect again to a node that has not understood `OPENING`, and use its protocol, which has no greeting."""
+        socket = _connect(self._node)
+        if socket is None:
+            return False
+        self.socket.close()
+        self.socket = socket
+        self._node.is_0_1 = True
+        self.minor = 0
+        conversation.on_socket(self.minor)
+        return True
+
+
+def _connect(node: KnownNode) -> GuardedSocket | None:
+    try:
+        return GuardedSocket.connect(node.path)
+    except OSError as error:
+        if "path too long" not in str(error):  # Python itself raises this one, without a number.
+            raise_if_from_handler(error)
+        node.failure = _connect_error(error, node)
+        return None
+
+
+def _connect_error(error: OSError, node: KnownNode) -> RaftclusterError:
+    if isinstance(error, FileNotFoundError | ConnectionRefusedError | NotADirectoryError | BlockingIOError):
+        return node.not_running_error()
+    text = f"cannot open {node.path}: {error.strerror or error}"
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return Unavailable(text, subject=node.path, remedy="raise this process's limit of open files")
+    remedy = "run it with sudo, or have the node serve this user's group"
+    return MissingPrivilege(text, subject=node.path, remedy=remedy)

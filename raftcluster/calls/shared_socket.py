@@ -1,0 +1,224 @@
+"""The way of the calls that do not wait: callbacks, streams and asyncio share one socket, which a thread serves.
+
+The thread starts with the first such call. Callers put their calls into a queue, without a lock, and calls that are
+ready at the same time share a write. A worker's socket is made again whenever it is lost.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from raftcluster.calls.conversation import Answer, Conversation, PendingCall
+from raftcluster.calls.guarded_socket import GuardedSocket, wait_for_sockets
+from raftcluster.calls.known_node import KnownNode
+from raftcluster.calls.node_socket import NodeSocket
+from raftcluster.calls.socket_pool import SocketPool, retry_pauses
+from raftcluster.codec import Value
+from raftcluster.errors import Unavailable
+from raftcluster.internal.supervision import SupervisedPart, join_thread
+from raftcluster.internal.waiting.flags import Doorbell
+
+if TYPE_CHECKING:
+    import asyncio
+
+EXPIRY_INTERVAL: Final = 0.02
+"""The deadlines of the pending calls are looked at no more often than this, because there may be thousands."""
+MAX_SLEEP_SECONDS: Final = 1.0
+"""The thread cannot be woken if the program has closed all its descriptors, so it never sleeps longer than this."""
+
+_Result = tuple["asyncio.Future[Answer]", Answer]
+
+
+class SharedSocket:
+    """A socket with its thread. Any thread may call the public methods, unless they say otherwise."""
+
+    def __init__(self, node: KnownNode, pool: SocketPool) -> None:
+        self.has_started = False
+        self._node = node
+        self._pool = pool
+        self._process = os.getpid()
+        self._queue: deque[PendingCall | Callable[[], None]] = deque()
+        self._bell = Doorbell(self._wake)
+        self._threads: list[threading.Thread] = []
+        """Several callers may start a thread at the same time. All but the first in this list end at once."""
+        # Only the thread changes the following.
+        self._conversation = Conversation(node)
+        self._socket: NodeSocket | None = None
+        self._wakers: tuple[GuardedSocket, ...] = ()
+        """A byte on the second socket of this pair wakes the thread, which waits for the first."""
+        self._pauses = retry_pauses()
+        self._connect_at = 0.0
+        self._expire_at = 0.0
+        self._results: dict[asyncio.AbstractEventLoop, list[_Result]] = {}
+        """These results are for the event loops of callers, which are woken once for all of them."""
+
+    @property
+    def pending_calls(self) -> int:
+        """The number of calls and streams that the thread has taken, and that have not ended."""
+        return len(self._conversation.pending)
+
+    def is_connected(self) -> bool:
+        """Return True if the thread runs, and has a socket that the node has greeted."""
+        socket = self._socket
+        return socket is not None and socket.minor is not None and not sys.is_finalizing()
+
+    def is_current_thread(self) -> bool:
+        """Return True in a callback."""
+        return bool(self._threads) and self._threads[0].ident == threading.get_ident() and self._threads[0].is_alive()
+
+    def start(self) -> None:
+        """Start the thread unless it runs. Raises `Unavailable` if that is impossible."""
+        if sys.is_finalizing():
+            raise Unavailable(
+                "Python is exiting, and runs no threads", subject="thread", remedy="use a call that waits"
+            )
+        if not self.has_started:
+            thread: threading.Thread = SupervisedPart("raftcluster-worker").new_thread(lambda: self._run(thread))
+            try:
+                thread.start()
+            except RuntimeError as error:
+                raise Unavailable(str(error), subject="thread", remedy="use a call that waits") from error
+            self._threads.append(thread)  # It may not have entered itself yet, and `join` needs it.
+            self.has_started = True
+
+    def put(self, pending: PendingCall) -> None:
+        """Begin a call, whose `on_answer` will be called on the thread, or else raise `Unavailable`."""
+        self.start()
+        self._queue.append(pending)
+        if self._node.is_closed:
+            with suppress(ValueError):  # The thread has taken the call, and fails it.
+                self._queue.remove(pending)
+                raise self._node.closed_error()
+        self._bell.ring()
+
+    def notify(self, number: int, method: str, arguments: Value) -> None:
+        """Send MORE or CANCEL about a stream."""
+        self._queue.append(lambda: self._conversation.notify(number, method, arguments))
+        self._bell.ring()
+
+    def resolve(self, future: asyncio.Future[Answer], kind: int, value: Value) -> None:
+        """Give an answer to a task. Only the thread may call this."""
+        self._results.setdefault(future.get_loop(), []).append((future, (kind, value)))
+
+    def close(self) -> None:
+        """Have the thread fail the pending calls and end, after the client was marked as closed."""
+        self._wake()
+
+    def join(self) -> None:
+        """Wait for the end of the thread."""
+        for thread in self._threads[:1]:
+            join_thread(thread)
+
+    def _wake(self) -> None:
+        for socket in self._wakers[1:]:
+            if socket.is_open():
+                socket.send(b"\0")
+
+    # ---- The thread
+
+    def _run(self, thread: threading.Thread) -> None:
+        self._threads.append(thread)
+        if self._threads[0] is not thread:
+            return
+        while not self._node.is_closed:
+            if os.getpid() != self._process:  # A greenlet lives on in a fork, but its calls belong to the parent.
+                return
+            self._turn()
+        self._take_queue()
+        self._conversation.fail_all("the worker's connection was closed")
+        self._wake_loops()
+        for socket in self._wakers:
+            socket.close()
+        if self._socket is not None:
+            self._socket.socket.close()
+
+    def _turn(self) -> None:
+        """Send what is new, wait for something to happen, and pass on what has come."""
+        self._reset_wakers()
+        self._take_queue()
+        now = time.monotonic()
+        if self._socket is None and now >= self._connect_at:
+            self._connect(now)
+        if self._socket is not None:
+            self._socket.write(self._conversation)
+        if now >= self._expire_at:
+            self._expire_at = now + max(EXPIRY_INTERVAL, self._conversation.expire(now))
+        self._wake_loops()
+        self._sleep(now)
+        self._bell.mute()  # Callbacks often make the next calls, which the next turn takes anyway.
+        self._read()
+        self._wake_loops()
+
+    def _reset_wakers(self) -> None:
+        """Take the bytes that have woken the thread. Make the pair of sockets if there is none, or it was closed."""
+        if not (self._wakers and self._wakers[0].is_open() and self._wakers[0].receive() is not None):
+            self._wakers = ()
+            with suppress(OSError):  # No descriptor is free, so `_sleep` is brief.
+                self._wakers = GuardedSocket.pair()
+
+    def _take_queue(self) -> None:
+        self._bell.answer()
+        count = len(self._queue)
+        if count:
+            self._expire_at = min(self._expire_at, time.monotonic() + EXPIRY_INTERVAL)
+        for _ in range(count):
+            try:
+                item = self._queue.popleft()
+            except IndexError:  # The client is closed, and a caller has taken its call back.
+                return
+            if isinstance(item, PendingCall):
+                self._conversation.add(item)
+            else:
+                item()
+
+    def _connect(self, now: float) -> None:
+        """Take a socket of the pool, because the process may have lost the right to connect, or else make one."""
+        self._socket = self._pool.take_idle()
+        if self._socket is None:
+            self._socket = NodeSocket.connect(self._node)
+            self._connect_at = now + next(self._pauses)
+        if self._socket is None:
+            self._conversation.on_no_socket(now)
+        else:
+            self._conversation.on_socket(self._socket.minor)
+
+    def _sleep(self, now: float) -> None:
+        if self._node.is_closed:  # The byte that `close` has sent may have been taken already.
+            return
+        seconds = min(self._expire_at - now, MAX_SLEEP_SECONDS if self._wakers else EXPIRY_INTERVAL)
+        if self._socket is None:
+            wait_for_sockets(self._wakers[:1], None, min(seconds, self._connect_at - now))
+        else:
+            self._socket.wait(seconds, *self._wakers[:1])
+
+    def _read(self) -> None:
+        socket = self._socket
+        if socket is None:
+            return
+        socket.socket.is_open()  # If the program has closed it, this keeps `read` away from another file.
+        if not socket.read(self._conversation):
+            self._socket = None
+            self._expire_at = 0.0  # The calls' patience counts from now on.
+            if socket.minor is not None:
+                self._pauses = retry_pauses()
+        elif self._node.takes_few_sockets and socket.minor is not None:
+            self._pool.close_idle()
+
+    def _wake_loops(self) -> None:
+        while self._results:
+            loop, results = self._results.popitem()
+            with suppress(RuntimeError):  # A closed loop has no waiting callers.
+                loop.call_soon_threadsafe(_set_results, results)
+
+
+def _set_results(results: list[_Result]) -> None:
+    for future, result in results:
+        if not future.done():
+            future.set_result(result)

@@ -1,0 +1,225 @@
+"""A worker's calls that wait run on their caller's thread, over sockets from a pool."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+
+import pytest
+
+from raftcluster import Client, Mail, NotRunning, Worker, WorkerServer
+from raftcluster.errors import FrameError
+from raftcluster.internal import limits
+from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.mail.greylist import allowed_clients
+from raftcluster.mail.greylist import worker as worker_greylist
+from raftcluster.server.call_server import ControlServer
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+from tests.support.local_node import LocalNode
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+
+
+@pytest.fixture
+def node():
+    node = LocalNode()
+    node.greylist.configure({"on_unavailable": "defer"})
+    return node
+
+
+@pytest.fixture
+def server(node, tmp_path):
+    server = WorkerServer(node, tmp_path / "workers.sock")
+    server.start()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def worker(server):
+    with Worker(server.path) as worker:
+        yield worker
+
+
+def worker_threads():
+    return {thread for thread in threading.enumerate() if thread.name == "raftcluster-worker"}
+
+
+def check_in_threads(worker, threads):
+    start = threading.Barrier(threads)
+
+    def check(number):
+        start.wait(60)
+        return [worker.greylist.check(**MAIL, deadline=60).degraded for _ in range(5)]
+
+    with ThreadPoolExecutor(threads) as pool:
+        assert list(pool.map(check, range(threads))) == [[False] * 5] * threads
+
+
+def test_calls_that_wait_need_one_socket_and_no_thread(node, server, worker):
+    before = worker_threads()
+    versions = 3 * limits.WORKER_WINDOW
+    for number in range(versions):
+        worker.config.set("a", number)
+    assert worker.name == node.name
+    assert worker.greylist.check(**MAIL).action == "defer"
+    verdicts = worker.greylist.check_many([Mail(**MAIL)] * limits.WORKER_PENDING, deadline=60)
+    assert [verdict.degraded for verdict in verdicts] == [False] * limits.WORKER_PENDING
+    assert len(worker.config.history("a")) == len(node.config.history("a")) > limits.WORKER_WINDOW
+    assert worker.lease.list() == []
+    assert worker_threads() <= before
+    assert server.stats()["connections"] == 1
+
+
+def test_a_command_of_an_administrator_needs_no_thread(node, tmp_path, monkeypatch):
+    server = ControlServer(node, tmp_path / "control.sock")
+    server.start()
+    monkeypatch.delattr("raftcluster.calls.shared_socket.SharedSocket.start")
+    assert Client(server.path).config.keys() == []
+    server.close()
+
+
+def test_200_threads_share_a_worker_without_a_thread_of_ours(worker):
+    before = worker_threads()
+    check_in_threads(worker, 200)
+    assert worker_threads() <= before
+
+
+def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
+    clients = []
+    submit = node.greylist.submit
+
+    def recording(on_verdict, **mail):
+        clients.append(mail["client"])
+        submit(on_verdict, **mail)
+
+    node.greylist.submit = recording
+    for _ in range(100):
+        worker.greylist.submit(lambda verdict, error: None, **MAIL | {"client": "192.0.2.1"})
+        worker.greylist.check(**MAIL | {"client": "192.0.2.2"})
+    assert clients == ["192.0.2.1", "192.0.2.2"] * 100
+
+
+def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(server, worker):
+    """So it is after `chroot`, or after the process has given up its rights."""
+    worker.about()
+    os.unlink(server.path)
+    check_in_threads(worker, 20)
+    assert not asyncio.run(worker.greylist.acheck(**MAIL)).degraded
+    check_in_threads(worker, 20)
+
+
+def test_beside_a_node_of_0_4_threads_share_one_socket_and_send_small_frames(node, tmp_path):
+    class Released(WorkerServer):
+        def facts(self):
+            return {**super().facts(), "minor": 3}
+
+    server = Released(node, tmp_path / "released.sock")
+    server.start()
+    with Worker(server.path) as worker:
+        check_in_threads(worker, 200)
+        eventually(lambda: server.stats()["connections"] == 1)
+        with pytest.raises(FrameError, match=f"at most {limits.WORKER_FRAME_BYTES}"):
+            worker.call("config.get", key="x" * limits.WORKER_FRAME_BYTES)
+    server.close()
+
+
+def test_a_collected_worker_disconnects_and_ends_its_thread(server):
+    before = worker_threads()
+    for _ in range(10):
+        assert Worker(server.path).config.keys() == []
+        assert asyncio.run(Worker(server.path).config.akeys()) == []
+
+    def is_all_gone():
+        gc.collect()
+        return server.stats()["connections"] == 0 and worker_threads() <= before
+
+    eventually(is_all_gone)
+
+
+def test_a_dropped_worker_still_answers_what_was_submitted(node, server):
+    held = SimpleQueue()
+    verdicts = SimpleQueue()
+    expected = node.greylist.check(**MAIL)
+    node.greylist.submit = lambda on_verdict, **_: held.put(on_verdict)
+    Worker(server.path).greylist.submit(lambda verdict, error: verdicts.put(verdict), **MAIL)
+    on_verdict = held.get(timeout=60)
+    gc.collect()
+    on_verdict(expected, None)
+    assert verdicts.get(timeout=60) == expected
+
+
+def test_close_ends_the_call_of_another_thread(node, worker):
+    held = SimpleQueue()
+    node.greylist.submit = lambda on_verdict, **_: held.put(on_verdict)
+    with ThreadPoolExecutor(1) as pool:
+        call = pool.submit(worker.greylist.check, **MAIL, deadline=600)
+        held.get(timeout=60)
+        worker.close()
+        assert call.result(60).degraded
+
+
+def test_the_socket_of_an_interrupted_call_is_closed(node, server, worker):
+    def time_out(*_):
+        raise TimeoutError
+
+    caller = threading.get_ident()
+    node.greylist.submit = lambda *_, **__: signal.pthread_kill(caller, signal.SIGUSR1)
+    former = signal.signal(signal.SIGUSR1, time_out)
+    try:
+        with pytest.raises(TimeoutError):
+            worker.greylist.check(**MAIL)
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+    eventually(lambda: server.stats()["connections"] == 0)
+    assert worker.config.keys() == []
+
+
+def test_a_change_on_the_idle_socket_of_a_stopped_node_counts_as_not_sent(server, worker):
+    worker.config.set("a", 1)
+    server.close()
+    with pytest.raises(NotRunning):
+        worker.config.set("a", 2, deadline=0.3)
+
+
+def test_a_setting_that_came_while_the_worker_was_idle_counts_when_the_node_is_down(node, server, worker):
+    worker.about()
+    node.greylist.configure({"delay": 240})
+    eventually(lambda: server.about["without"][1] == 240)
+    server.close()
+    assert worker.greylist.check(**MAIL, deadline=0.3).seconds_left == 240
+
+
+def test_a_new_worker_follows_what_the_program_last_knew_and_logs_once(server, worker, caplog, monkeypatch):
+    monkeypatch.setattr(worker_greylist, "_warnings", QuietLog(worker_greylist._warnings._log, clock=lambda: 0.0))
+    worker.about()
+    server.close()
+    for _ in range(5):
+        verdict = Worker(server.path, patience=0).greylist.check(**MAIL)
+        assert (verdict.action, verdict.degraded) == ("defer", True)
+    (line,) = [message for message in caplog.messages if message.startswith("mail is deferred")]
+    assert f"no node answers at {server.path}" in line
+
+
+def test_a_removed_host_gives_degraded_verdicts(monkeypatch):
+    monkeypatch.setattr(allowed_clients.AllowedClients, "late", True)
+    with Cluster(3, replay=False) as cluster:
+        removed = cluster[2]
+        removed.greylist.configure({"on_unavailable": "defer"})
+        worker = cluster.worker(2)
+        assert not worker.greylist.check(**MAIL).degraded
+        cluster[0].members.remove(removed.name, force=True)
+        eventually(lambda: removed.failure)
+        verdicts = [removed.greylist.check(**MAIL), worker.greylist.check(**MAIL)]
+        verdicts += removed.greylist.check_many([Mail(**MAIL)])
+        cluster.stop(2)
+        verdicts.append(worker.greylist.check(**MAIL, deadline=0.1))
+        assert {(verdict.action, verdict.degraded) for verdict in verdicts} == {("defer", True)}
