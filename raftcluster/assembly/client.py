@@ -16,8 +16,10 @@ from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.mail.files import remote as files
 from raftcluster.mail.greylist import remote as greylist
+from raftcluster.mail.greylist import remote_lists, remote_records
 from raftcluster.mail.maillog import remote as maillog
-from raftcluster.mail.maillog.remote import LogCursor
+from raftcluster.mail.maillog import remote_reading
+from raftcluster.mail.maillog.remote_reading import LogCursor
 from raftcluster.mail.quarantine import remote as quarantine
 from raftcluster.server.admin import CoreClient
 
@@ -40,6 +42,7 @@ class Client(CoreClient):
         """
         super().__init__(path, timeout=timeout)
         self.know(files.CALLS, greylist.CALLS, maillog.CALLS, quarantine.CALLS)
+        self.know(remote_lists.CALLS, remote_records.CALLS, remote_reading.CALLS)
         self.files = files.RemoteFiles(self)
         self.greylist = greylist.RemoteGreylist(self)
         self.maillog = maillog.RemoteMailLog(self)

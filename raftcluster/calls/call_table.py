@@ -23,7 +23,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import update_wrapper, wraps
-from typing import Any, Concatenate, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
 
 from raftcluster.calls.call import Call, Resumption, Right, Run
 from raftcluster.calls.remote_stream import StreamClient, listing
@@ -39,6 +39,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 Api = Callable[Concatenate[Any, P], T]
 Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
 """A method of a client, and its twin for asyncio."""
+_FORMS_KEPT: Final = 64
+"""Each method remembers this many ways to pass its arguments as valid."""
 
 
 class Returns(Generic[T]):
@@ -201,14 +203,17 @@ def _client(owner: Any) -> StreamClient:
 
 def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]:
     """Return a function that names the given arguments. It raises `TypeError` as a call of `api` does."""
-    signature = inspect.signature(api)
-    own, *_ = signature.parameters.values()
-    rest = next((each.name for each in signature.parameters.values() if each.kind is each.VAR_KEYWORD), "")
+    code = inspect.unwrap(api).__code__
+    positional = code.co_varnames[1 : code.co_argcount]
+    accepted: set[tuple[int | str, ...]] = set()
 
     def by_name(arguments: tuple[Any, ...], more: dict[str, Any]) -> dict[str, Value]:
-        given = signature.bind(None, *arguments, **more).arguments
-        del given[own.name]
-        others = given.pop(rest, {})
-        return {**given, **others}
+        # Binding is slow. Its success depends only on the form of a call, of which a program has few.
+        form = (len(arguments), *more)
+        if form not in accepted:
+            inspect.signature(api).bind(None, *arguments, **more)
+            if len(accepted) < _FORMS_KEPT:
+                accepted.add(form)
+        return dict(zip(positional, arguments, strict=False), **more)
 
     return by_name

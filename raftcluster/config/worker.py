@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import secrets
+import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -83,7 +83,7 @@ class _PollingReconciler(ConfigReconciler):
         super().__init__("worker", self._read_remotely, lambda revision, problem: None, confirm)
         self._client = client
         self._revision: int | None = None
-        self._id = secrets.token_hex(8)
+        self._id = os.urandom(8).hex()
         self._may_have_alarm = False
         """This is true from an error until the node has learned of its end."""
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
@@ -21,7 +21,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
-from raftcluster.internal.waiting.aio import AsyncIteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
 from raftcluster.internal.waiting.wakes import run_blocking
@@ -29,7 +29,6 @@ from raftcluster.leases import machine as lease
 from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables
 from raftcluster.notifications import remote as notifications
-from raftcluster.objects.api import Objects
 from raftcluster.status import NodeStatus
 
 T = TypeVar("T")
@@ -155,15 +154,40 @@ class RemoteProposer:
         return {"machine": machine, "command": command, "deadline": deadline, "caller": self._caller}
 
 
+class _ObjectsSignatures(Protocol):
+    """The methods of `Objects`, which a program without objects need not import. A test compares the two."""
+
+    def read(
+        self,
+        machine: str,
+        version: int,
+        request: Value,
+        *,
+        consistency: Consistency = "linearizable",
+        deadline: float = limits.CALL_SECONDS,
+        caller: bytes | None = None,
+    ) -> Value:
+        """Execute a handle's read, and return its encoded result.
+
+        See `Objects.read`.
+        """
+
+    def watch(self, machine: str, table: str, since: int) -> Iteration[Value]:
+        """Return an iterator over the changes of a watched table after the number `since`.
+
+        See `Objects.watch`.
+        """
+
+
 class RemoteObjects(ApiPart):
     """`Node.objects` in another process."""
 
     read, aread = CALLS.call(
-        "objects.read", Objects.read, run_in_loop=lambda node, **given: node.objects.aread(**given)
+        "objects.read", _ObjectsSignatures.read, run_in_loop=lambda node, **given: node.objects.aread(**given)
     )
     watch, awatch = CALLS.stream(
         "objects.watch",
-        Objects.watch,
+        _ObjectsSignatures.watch,
         yields=Returns[Value],
         resumption=Resumption("number"),
         run_in_loop=lambda node, **given: node.objects.awatch(**given),

@@ -1,4 +1,4 @@
-"""A program loads the libraries of the greylist only if it uses the greylist."""
+"""A program loads the libraries of the greylist only if it uses the greylist, and a worker loads little."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
 
 GREYLIST = ["publicsuffixlist", "re2", "spftrace"]
@@ -42,6 +45,47 @@ with raftcluster.Service(path, policy=f"unix:{path}/p", nameservers="none", read
 deadline=60).reason)
 print(*[name for name in ("dns", "spftrace") if name in sys.modules])
 """
+WORKER = """
+import sys
+from raftcluster import Worker
+
+print(*sys.modules)
+sys.addaudithook(lambda event, arguments: event == "import" and print(arguments[0]))
+
+import asyncio
+from raftcluster import Envelope, Mail
+
+mail = {"client": "192.0.2.7", "sender": b"j\\xfc@shop.example", "recipient": "b@b\\xfccher.example"}
+for path, patience in (sys.argv[1], 60), (sys.argv[1] + ".absent", 0):
+    with Worker(path, patience=patience) as worker:
+        assert worker.greylist.check(**mail, deadline=60).degraded == (not patience)
+        asyncio.run(worker.greylist.acheck(**mail, deadline=60))
+        worker.greylist.check_many([Mail(**mail, client_name=None)], deadline=60)
+with Worker(sys.argv[1], timeout=60) as worker:
+    worker.config.set("a/b", worker.config.get("a/b"))
+    worker.greylist.correspondents.add([("b@example.org", "a@shop.example")])
+    worker.maillog.write("antispam", "Deleted", **mail)
+    worker.quarantine.new_id()
+"""
+NOT_IN_A_WORKER = [
+    *GREYLIST,
+    *RARE,
+    *"cryptography lmdb pysyncobj".split(),
+    *(f"raftcluster.{name}" for name in "consensus native node objects storage transport".split()),
+    *(f"raftcluster.mail.greylist.{name}" for name in "api decider exemptions lists machine.machine".split()),
+]
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_a_worker_loads_little_of_the_node_and_nothing_while_it_handles_mail() -> None:
+    """A later import would fail after a chroot, and mix two versions after an upgrade of the package."""
+    with Cluster(1, replay=False) as cluster:
+        command = [sys.executable, "-c", WORKER, cluster.worker(0).path]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    at_first, *later = done.stdout.splitlines()
+    assert [name for name in at_first.split() if name in NOT_IN_A_WORKER] == []
+    assert later == []
 
 
 def test_a_node_without_name_servers_checks_mail_without_the_libraries_for_dns(tmp_path: Path) -> None:

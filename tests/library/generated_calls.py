@@ -9,7 +9,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from raftcluster import Envelope, Mail, Worker
+from raftcluster import Client, Envelope, Mail
 from raftcluster.objects import Counter, Dict, Queue
 
 
@@ -133,7 +133,7 @@ def parts_of(host: Any) -> SimpleNamespace:
 
 def paths() -> list[str]:
     """Return the paths of the methods through which a program makes the calls that workers may make."""
-    names = [name for name, call in Worker("unused")._calls.items() if call.workers and name not in LEFT_OUT]
+    names = [name for name, call in Client("unused")._calls.items() if call.workers and name not in LEFT_OUT]
     return sorted(path for name in names for path in REACHED_THROUGH.get(name, [name]))
 
 

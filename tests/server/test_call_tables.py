@@ -13,7 +13,7 @@ from operator import attrgetter
 
 import pytest
 
-from raftcluster import Client
+from raftcluster import Client, NotRunning
 from raftcluster.calls.releases import RELEASES, NodeTooOld, for_older_node
 from raftcluster.internal.request_ids import is_drawing
 from raftcluster.server.call_server import offered_calls
@@ -71,6 +71,24 @@ def test_a_call_draws_an_id_at_a_client_if_it_does_at_the_node(methods):
     assert [
         name for name, (at_node, at_client) in methods.items() if is_drawing(at_node) != is_drawing(at_client)
     ] == []
+
+
+def test_the_signatures_that_spare_a_worker_imports_are_those_of_the_node(methods):
+    repeated = [pair for pair in methods.values() if "Signatures." in pair[1].__qualname__]
+    assert len(repeated) > 10
+    for at_node, at_client in repeated:
+        assert inspect.signature(at_client) == inspect.signature(at_node), at_node
+
+
+@pytest.mark.parametrize(
+    ("arguments", "named"), [((), {}), (("a", 1, 2), {}), (("a",), {"key": "b"}), (("a",), {"unknown": 1})]
+)
+def test_wrong_arguments_raise_at_each_call(arguments, named):
+    with pytest.raises(NotRunning):
+        CLIENT.config.entry("a")
+    for _ in range(2):
+        with pytest.raises(TypeError):
+            CLIENT.config.entry(*arguments, **named)
 
 
 @pytest.mark.parametrize("release", COMMIT_BEFORE)

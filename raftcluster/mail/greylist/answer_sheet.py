@@ -12,6 +12,15 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient
 from raftcluster.mail.greylist.verdict import Verdict
 
+Answer = Verdict | RaftclusterError
+OnAnswers = Callable[[Sequence[int], Sequence[Answer]], None]
+"""Receives the places of some mails in their list, and the answer for each."""
+
+
+def answer_one(on_answers: OnAnswers, place: int, verdict: Verdict | None, error: RaftclusterError | None) -> None:
+    """Pass the verdict or the error of the single mail at `place` to a callback that takes lists."""
+    on_answers((place,), (verdict or cast(RaftclusterError, error),))
+
 
 def to_mails(mails: Iterable[Mail]) -> list[Mail]:
     """Copy the mails to a list that the caller cannot change. Raises `Rejected` if `mails` is no collection."""

@@ -7,7 +7,6 @@ a triplet, and it expires one `life` after the last mail to it.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from io import BufferedIOBase
 from typing import Final
 
@@ -32,6 +31,7 @@ from raftcluster.mail.greylist.machine.rules import (
     to_bytes,
 )
 from raftcluster.mail.greylist.postfix_log import read_outgoing
+from raftcluster.mail.greylist.signatures import Outgoing
 
 log = logging.getLogger("raftcluster.greylist")
 _failures = QuietLog(log)
@@ -42,9 +42,6 @@ PATH_BYTES: Final = 256
 """An address in SMTP is at most this long (RFC 5321, 4.5.3.1.3)."""
 _LATEST: Final = 2**62
 """New records carry this time in the far future, which the merge reduces according to cluster time."""
-
-Outgoing = Sequence[tuple[str | bytes, str | bytes]]
-"""Envelope sender and recipient of mails that local users have sent."""
 
 
 class Correspondents:

@@ -13,7 +13,7 @@ from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, P
 from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import Rewindable
 from raftcluster.machine import StateMachine, Tables
-from raftcluster.mail.greylist import audit
+from raftcluster.mail.greylist import audit, remote, remote_lists, remote_records
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
@@ -21,7 +21,6 @@ from raftcluster.mail.greylist.first_settings import FirstSettings
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
-from raftcluster.mail.greylist.remote import CALLS
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.rewind import rewind_greylist
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
@@ -48,7 +47,7 @@ class GreylistExtension(Extension, Rewindable):
     """Adds the greylist to a node. The attribute `greylist` exists once the extension is open."""
 
     name = "greylist"
-    calls = CALLS
+    calls = (*remote.CALLS, *remote_lists.CALLS, *remote_records.CALLS)
     audit_trails = (audit.SettingsTrail(), audit.ListsTrail(), audit.RecordsTrail())
     event_kinds = audit.EVENT_KINDS
     cluster_alarms = ("training",)

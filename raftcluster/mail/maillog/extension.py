@@ -12,10 +12,10 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
 from raftcluster.internal.host import Host
 from raftcluster.internal.time_jumps import unconfirmed_ms
+from raftcluster.mail.maillog import remote, remote_reading
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
-from raftcluster.mail.maillog.remote import CALLS
 
 MAILLOG_STREAMS: Final = 8
 """This many members may read this node's mail log at once, each for one of its clients."""
@@ -33,7 +33,7 @@ class MailLogExtension(Extension):
     """Has this node's `maillog`, and the `cluster_logs` of all members, once it is open."""
 
     name = "maillog"
-    calls = CALLS
+    calls = (*remote.CALLS, *remote_reading.CALLS)
     folders = (FOLDER,)
 
     def __init__(self) -> None:

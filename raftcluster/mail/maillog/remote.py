@@ -1,18 +1,11 @@
-"""The mail log in another process. A client parses the lines of the merged log, so that the node does not have to."""
+"""Writes to the mail log from another process."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable
-from raftcluster.calls.items import Items
-from raftcluster.calls.node_client import NodeClient
-from raftcluster.calls.releases import NodeTooOld
-from raftcluster.calls.remote_stream import RemoteCursor
-from raftcluster.codec import Value
-from raftcluster.internal.waiting.aio import Idle, twin
-from raftcluster.mail.maillog.merge import Batch, LineBatch
+from raftcluster.internal.waiting.aio import twin
 
 CALLS: Final = CallTable()
 
@@ -25,48 +18,3 @@ class RemoteMailLog(ApiPart):
         """See `MailLog.write`, which lists the other arguments."""
 
     awrite = twin(write)
-
-
-class _LineBatches(Items):
-    def __init__(self, extension: Any, *, since: float | None = None, follow: bool = False) -> None:
-        self._log = extension.cluster_logs.read(since, follow=follow)
-        super().__init__(self._log.line_batches(), LineBatch.to_value)
-
-    def close(self) -> None:
-        super().close()
-        self._log.close()
-
-
-def _parsed_batches(extension: Any, *, since: float | None = None, follow: bool = False) -> Items:
-    return Items(extension.cluster_logs.read(since, follow=follow), Batch.to_value)
-
-
-_LINES: Final = CALLS.add(Call("logs.lines", run=_LineBatches, workers=False, right="change", is_stream=True))
-_PARSED: Final = CALLS.add(Call("logs", run=_parsed_batches, workers=False, right="change", is_stream=True))
-"""The call that older clients make, and the only one that older nodes have."""
-
-
-class LogCursor(RemoteCursor):
-    """The batches of `Client.logs`."""
-
-    def __init__(self, client: NodeClient, since: float | None, follow: bool) -> None:
-        super().__init__(client, _LINES, {"since": since, "follow": follow})
-
-    def take(self) -> Value | None:
-        """See `Cursor`."""
-        batch = super().take()
-        if batch is None or self._call is _PARSED:
-            return batch
-        return LineBatch(batch["lines"], batch["notices"]).parsed().to_value()
-
-    def fetch(self) -> Idle | None:
-        """See `Cursor`."""
-        try:
-            return super().fetch()
-        except NodeTooOld:
-            if self._call is _PARSED:
-                raise
-        self._call = _PARSED
-        self._received.clear()
-        self.begin()
-        return None

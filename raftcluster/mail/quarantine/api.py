@@ -43,7 +43,6 @@ from raftcluster.mail.quarantine.machine import (
 from raftcluster.mail.quarantine.proposals import cut, propose
 from raftcluster.mail.quarantine.release import Releaser, with_alone_advice
 from raftcluster.mail.quarantine.results import Details, Discarded, Listing, RecipientState, recipient_state, summarize
-from raftcluster.mail.quarantine.room import cluster_remedy
 from raftcluster.mail.quarantine.search.matching import to_terms
 from raftcluster.mail.quarantine.search.reading import END, skip_earlier
 from raftcluster.mail.quarantine.search.search import FoundMessage, Search, SearchPage, describe
@@ -52,6 +51,7 @@ from raftcluster.mail.quarantine.settings import (
     DEFAULT_RETENTION,
     QuarantineSettings,
     check_changes,
+    cluster_remedy,
     default_settings,
     read_settings,
 )

@@ -17,7 +17,10 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import STATE
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, QuarantineFull, read_evictable, read_usage
-from raftcluster.mail.quarantine.settings import EVICT_REMEDY, MOST_MESSAGES, QuarantineSettings, read_settings
+from raftcluster.mail.quarantine.settings import (
+    cluster_remedy,
+    read_settings,
+)
 from raftcluster.mail.quarantine.store import SIZE_REMEDY, MessageStore
 
 QUARANTINE_ALARM_SHARE: Final = 0.9
@@ -31,13 +34,6 @@ EVICTION_SECONDS: Final = 1.0
 RETENTION_REST_SECONDS: Final = 0.02
 """A host rests this long between two steps of a changed retention, so that checks of mail go first."""
 _LACKS_OLDEST: Final = "this host lacks the oldest messages: discard those, or raise --quarantine-size"
-
-
-def cluster_remedy(settings: QuarantineSettings) -> str:
-    """Return the remedy for the cluster's limits. It begins with a command that makes room."""
-    if settings.messages < MOST_MESSAGES:
-        return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
-    return f"{EVICT_REMEDY}; or else discard messages, or shorten the retention"
 
 
 def cluster_alarm(tables: ReadTables, now: int) -> str:

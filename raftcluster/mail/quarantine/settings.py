@@ -103,3 +103,10 @@ def _describe_value(name: str, value: Value) -> str:
             if value % seconds == 0:
                 return f"{value // seconds}{unit}"
     return str(value)
+
+
+def cluster_remedy(settings: QuarantineSettings) -> str:
+    """Return the remedy for the cluster's limits. It begins with a command that makes room."""
+    if settings.messages < MOST_MESSAGES:
+        return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
+    return f"{EVICT_REMEDY}; or else discard messages, or shorten the retention"

@@ -15,7 +15,7 @@ from raftcluster.assembly.client import Client
 from raftcluster.assembly.worker import Worker
 from raftcluster.errors import Rejected
 from raftcluster.mail.maillog import entry, files, merge
-from raftcluster.mail.maillog.remote import CALLS
+from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.server.call_server import ControlServer
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
@@ -108,7 +108,9 @@ def test_a_client_parses_the_merged_log_itself(
     assert [each for batch in client.logs(1.0) for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
     assert len(wanted) == 300 and threads == {threading.current_thread()}
     assert [each for batch in client.stream("logs") for each in batch["entries"]] == wanted, "an older client"
-    monkeypatch.delitem(CALLS._calls, "logs.lines")
+    monkeypatch.setattr(
+        MailLogExtension, "calls", [call for call in MailLogExtension.calls if call.name != "logs.lines"]
+    )
     monkeypatch.setattr("raftcluster.server.call_server.MINOR", 1)
     older, client = ControlServer(node, tmp_path / "older.sock"), Client(tmp_path / "older.sock")
     older.start()

@@ -1,0 +1,42 @@
+"""The greylist's lists in another process."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.internal.waiting.aio import twin
+from raftcluster.mail.greylist.lists import file_import
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.results import (
+    ListChangeDict,
+    ListFileDict,
+    ListPageDict,
+    ListTestDict,
+)
+
+CALLS: Final = CallTable()
+
+
+class RemoteLists(ApiPart):
+    """`Greylist.lists` in another process."""
+
+    add, aadd = CALLS.call("greylist.lists.add", GreylistLists.add, right="change")
+    add_all, aadd_all = CALLS.call("greylist.lists.add_all", GreylistLists.add_all, right="change")
+    remove, aremove = CALLS.call("greylist.lists.remove", GreylistLists.remove, right="change")
+    show, ashow = CALLS.call("greylist.lists.show", GreylistLists.show, returns=Returns[ListPageDict], right="change")
+    test, atest = CALLS.call("greylist.lists.test", GreylistLists.test, returns=Returns[ListTestDict], right="change")
+    changes, achanges = CALLS.call(
+        "greylist.lists.changes", GreylistLists.changes, returns=Returns[list[ListChangeDict]], right="change"
+    )
+    revision, arevision = CALLS.call("greylist.lists.revision", GreylistLists.revision, right="change")
+    files, afiles = CALLS.call(
+        "greylist.lists.files", GreylistLists.files, returns=Returns[list[ListFileDict]], right="change"
+    )
+    part, apart = CALLS.call("greylist.lists.part", GreylistLists.part, right="change")
+    put_part, aput_part = CALLS.call("greylist.lists.put_part", GreylistLists.put_part, right="change")
+    put_file, aput_file = CALLS.call("greylist.lists.put_file", GreylistLists.put_file, right="change")
+    load = file_import.load
+    aload = twin(file_import.load)
+    drop = file_import.drop
+    adrop = twin(file_import.drop)

@@ -1,0 +1,68 @@
+"""The greylist's records in another process."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.codec import Value
+from raftcluster.internal.arguments import invalid
+from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import twin
+from raftcluster.mail.greylist.record_file import Format, exported, loaded
+from raftcluster.mail.greylist.records_api import Records
+from raftcluster.mail.results import (
+    ForgottenDict,
+    RecordPageDict,
+    RecordsActDict,
+)
+
+CALLS: Final = CallTable()
+
+
+def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:
+    """Return the arguments of `Records.put`, whose author is the second item of `why`."""
+    if (why := arguments.get("why")) is None:
+        return arguments
+    match why:
+        case [detail, author, reason]:
+            return {**arguments, "why": [detail, recorded(author), reason]}
+    raise invalid("why", why, "give [detail, author, reason]")
+
+
+class RemoteRecords(ApiPart):
+    """`Greylist.records` in another process, which reads and writes the files."""
+
+    show, ashow = CALLS.call("greylist.records.show", Records.show, returns=Returns[RecordPageDict], right="change")
+    forget, aforget = CALLS.call(
+        "greylist.records.forget", Records.forget, returns=Returns[ForgottenDict], right="change"
+    )
+    forgetting, aforgetting = CALLS.stream(
+        "greylist.records.forgetting",
+        Records.forgetting,
+        yields=Returns[dict[str, Value]],
+        workers=False,
+        right="change",
+    )
+    acts, aacts = CALLS.call(
+        "greylist.records.acts", Records.acts, returns=Returns[list[RecordsActDict]], right="change"
+    )
+    page, apage = CALLS.call("greylist.records.page", Records.page, right="change")
+    header, aheader = CALLS.call("greylist.records.header", Records.header, right="change")
+    put, aput = CALLS.call("greylist.records.put", Records.put, restrict=_with_real_author, right="change")
+    put_clients, aput_clients = CALLS.call("greylist.records.put_clients", Records.put_clients, right="change")
+
+    def export(self, form: Format = "jsonl") -> Iterator[str]:
+        """Return the lines of a file with all records that have not expired, as `Records.export` does."""
+        return exported(self.header(), self.page, form)
+
+    @draws_one_id
+    def load(
+        self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
+    ) -> dict[str, Value]:
+        """Read a file of `export` in this process, and import its records, as `Records.load` does."""
+        return loaded(path, self.header(), self.put, author, reason, strict)
+
+    aload = twin(load)

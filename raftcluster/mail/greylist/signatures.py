@@ -1,0 +1,100 @@
+"""The signatures of those methods of the greylist that other processes call.
+
+A worker takes them from here, because importing the methods themselves would load all that a node needs to decide about
+mail. A test compares them with the node's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from raftcluster.codec import Value
+from raftcluster.internal import limits
+from raftcluster.internal.host import Consistency
+from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.mail.greylist.machine.settings import Settings
+
+Outgoing = Sequence[tuple[str | bytes, str | bytes]]
+"""Envelope sender and recipient of mails that local users have sent."""
+
+
+class GreylistSignatures(Protocol):
+    """The methods of `Greylist`."""
+
+    def explain(
+        self,
+        client: str,
+        sender: str | bytes,
+        recipient: str | bytes,
+        *,
+        client_name: str | None = None,
+        consistency: Consistency = "local",
+    ) -> dict[str, Value]:
+        """Tell which verdict a check of this mail would get now, and why. Nothing is changed.
+
+        See `Greylist.explain`.
+        """
+
+    def stats(self, *, consistency: Consistency = "local") -> dict[str, Value]:
+        """Return the counts of the cluster since its creation, and those of this node since its start.
+
+        See `Greylist.stats`.
+        """
+
+    def settings(self, *, consistency: Consistency = "local") -> Settings:
+        """Return the greylist's settings, which have one attribute for each setting.
+
+        See `Greylist.settings`.
+        """
+
+    def settings_revision(self, *, consistency: Consistency = "local") -> int:
+        """Return the revision of the settings, which is the number of their changes so far.
+
+        See `Greylist.settings_revision`.
+        """
+
+    def settings_history(self, limit: int = limits.SCAN_ROWS) -> list[dict[str, Value]]:
+        """Return the latest changes of the settings that this node has applied, newest first.
+
+        See `Greylist.settings_history`.
+        """
+
+    @draws_one_id
+    def configure(
+        self,
+        changes: Mapping[str, Value],
+        *,
+        reason: str = "",
+        author: str = "",
+        expect_revision: int | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> int:
+        """Change settings on all nodes. Either all of the changes take effect, or none does.
+
+        See `Greylist.configure`.
+        """
+
+    def exemptions(self) -> str:
+        """Return the built-in exemptions and their sources, as a text in TOML.
+
+        See `Greylist.exemptions`.
+        """
+
+    @draws_one_id
+    def renew_exemptions(self, *, author: str = "", reason: str = "") -> dict[str, Value]:
+        """Fetch the address ranges of the large providers from their SPF records, and allow them on all nodes.
+
+        See `Greylist.renew_exemptions`.
+        """
+
+
+class CorrespondentsSignatures(Protocol):
+    """The methods of `Correspondents`."""
+
+    @draws_one_id
+    def add(self, mails: Outgoing) -> int:
+        """Store the recipients of outgoing mails as correspondents of their senders, on all nodes.
+
+        See `Correspondents.add`.
+        """
