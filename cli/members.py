@@ -48,9 +48,10 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
 
 
 def _show_invitation(invited: IssuedInvitationDict) -> None:
-    click.echo(
-        f"On {invited['name']} run:  raftcluster join {output.address(invited)} --node {invited['name']}", err=True
-    )
+    command = f"raftcluster join {output.address(invited)} --node {invited['name']}"
+    if invited.get("needs_app"):
+        command += " --app MODULE:NAME"
+    click.echo(f"On {invited['name']} run:  {command}", err=True)
     click.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     click.echo(invited["token"])
 

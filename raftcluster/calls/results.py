@@ -236,6 +236,8 @@ class IssuedInvitationDict(TypedDict):
     token: str
     host: str
     port: int
+    needs_app: NotRequired[bool]
+    """This is present if `raftcluster join` needs the option --app."""
 
 
 class BackupScheduleDict(TypedDict, total=False):

@@ -78,7 +78,8 @@ def _replace(node: Any, *, old: str, new: str, ttl_s: float = HOUR, **options: A
 
 def _invitation(node: Any, name: str, token: object) -> Value:
     own = node.members.get(node.id)
-    return {"name": name, "token": str(token), "host": own.host, "port": own.port}
+    invitation = {"name": name, "token": str(token), "host": own.host, "port": own.port}
+    return {**invitation, "needs_app": True} if node.has_app else invitation
 
 
 def _backup(node: Any, *, local: bool = False, with_mail: bool = False) -> Items:

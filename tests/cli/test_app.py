@@ -116,7 +116,9 @@ def test_every_command_that_needs_the_classes_works_with_the_option_and_names_it
         assert first.members.facts()["product"] == "shop/1.0"
         eventually(lambda: any(each["name"] == "shop.coupons" for each in first.members.features()))
 
-        token = first.members.invite("b")["token"]
+        invited = commands.run(folder / "a", "invite", "b")
+        assert "--node b --app MODULE:NAME\n" in invited.stderr
+        token = invited.stdout.strip()
         assert f"serve {APP}" in needs_the_option(f"-C b join {addresses['a']} {new('b')}", token)
         b = terminals.start(f"{serve('b')} {APP}")
         assert visit(folder / "b") == 2
