@@ -323,7 +323,7 @@ def applied() -> None:
     """
     client = control()
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
-    # A node's row is about its own process. The errors of its workers are only in its alarm.
+    # If a node's own process applies the configuration, the errors of its workers are only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
         if alarm["code"] == "config":
             click.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)

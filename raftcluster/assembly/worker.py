@@ -19,6 +19,7 @@ import os
 from raftcluster.mail.greylist import remote as greylist
 from raftcluster.mail.greylist.worker import WorkerGreylist
 from raftcluster.mail.maillog import remote as maillog
+from raftcluster.mail.maillog.worker import WorkerMailLog
 from raftcluster.mail.quarantine import remote as quarantine
 from raftcluster.server.worker import CoreWorker
 
@@ -56,5 +57,5 @@ class Worker(CoreWorker):
         super().__init__(path, timeout=timeout, patience=patience)
         self.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)
         self.greylist = WorkerGreylist(self)
-        self.maillog = maillog.RemoteMailLog(self)
+        self.maillog = WorkerMailLog(self)
         self.quarantine = quarantine.RemoteQuarantine(self)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Any, Literal, NamedTuple, get_args
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
@@ -21,6 +21,9 @@ Right = Literal["read", "change"]
 
 OnResult = Callable[[Any, RaftclusterError | None], None]
 """Gets a result and None, or None and an error. It may be called on any thread, and does not block."""
+
+_LATE_ANSWER_SECONDS: Final = 0.5
+"""A client waits this much longer than the node does, because the node's own error says more than a timeout."""
 
 
 class Resumption(NamedTuple):
@@ -84,6 +87,8 @@ class Call:
     resumption: Resumption | None = None
     repeatable: bool = True
     """True if a client may repeat it after a lost connection: it changes nothing, or only by commands."""
+    is_brief: bool = False
+    """True if it takes no deadline, and the node needs at most the usual one for it."""
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
     """The twin of `run` for asyncio, with which the socket's event loop executes a read without a thread.
@@ -143,6 +148,8 @@ class Call:
         """The default deadline; None if it depends on the arguments."""
         if not self.repeatable:
             return None
+        if self.is_brief:
+            return limits.CALL_SECONDS + _LATE_ANSWER_SECONDS
         return self._defaults.get("deadline", limits.CALL_SECONDS if self.is_read_only else None)
 
     @property

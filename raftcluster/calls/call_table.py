@@ -21,6 +21,7 @@ the record.
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import update_wrapper, wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
@@ -39,6 +40,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 Api = Callable[Concatenate[Any, P], T]
 Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
 """A method of a client, and its twin for asyncio."""
+_NOT_SET: Final = os.urandom(16)
+"""This travels in place of a caller's default. No stored value is equal to it."""
 _FORMS_KEPT: Final = 64
 """Each method remembers this many ways to pass its arguments as valid."""
 
@@ -48,17 +51,20 @@ class Returns(Generic[T]):
 
 
 class CallFields(TypedDict, total=False):
-    """What a line of a table may say about its call. All but `prepare` are fields of `Call`."""
+    """What a line of a table may say about its call. All but the last two are fields of `Call`."""
 
     workers: bool
     right: Right | None
     redact: Run
     restrict: Run
     repeatable: bool
+    is_brief: bool
     resumption: Resumption
     run_in_loop: Run
     prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
     """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
+    has_default: bool
+    """True if the call may return its argument `default`. That stays in the client, so it may be any object."""
 
 
 class ApiPart:
@@ -116,6 +122,7 @@ class CallTable:
         `returns` is needed if the result of `api` has records, which arrive as dicts.
         """
         prepare = fields.get("prepare")
+        has_default = fields.get("has_default")
         self._add(name, api, run, fields)
         by_name = _binder(api)
 
@@ -123,12 +130,18 @@ class CallTable:
             given = by_name(arguments, more)
             if prepare is not None:
                 given = prepare(self, given)
+            if has_default and "default" in given:
+                result = _client(self).call(name, **{**given, "default": _NOT_SET})
+                return given["default"] if _is_not_set(result) else result
             return _client(self).call(name, **given)
 
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
             if prepare is not None:
                 given = await in_thread(prepare, self, given) if self._prepares_slowly() else prepare(self, given)
+            if has_default and "default" in given:
+                result = await _client(self).acall(name, **{**given, "default": _NOT_SET})
+                return given["default"] if _is_not_set(result) else result
             return await _client(self).acall(name, **given)
 
         return _like(api, method, returns), _like(api, amethod, returns)
@@ -172,7 +185,12 @@ class CallTable:
 
     def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> Call:
         return self.add(
-            Call(name, api=api, run=run, **{key: value for key, value in fields.items() if key != "prepare"})
+            Call(
+                name,
+                api=api,
+                run=run,
+                **{key: value for key, value in fields.items() if key not in ("prepare", "has_default")},
+            )
         )
 
     def declared(
@@ -185,6 +203,21 @@ class CallTable:
             return method
 
         return decorate
+
+
+def if_node_answers(part: ApiPart, arguments: dict[str, Any]) -> dict[str, Value]:
+    """Prepare a change whose default deadline only the node knows, so that the client must allow for a long one.
+
+    A brief read comes first, which raises `Unavailable` if the node hangs.
+    """
+    client = _client(part)
+    if arguments.get("deadline") is None and client.timeout is None:
+        client.call("config.revision")
+    return arguments
+
+
+def _is_not_set(result: Value) -> bool:
+    return type(result) is bytes and result == _NOT_SET
 
 
 def _like(api: Run, method: F, returns: Any) -> F:
@@ -205,7 +238,7 @@ def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, 
     """Return a function that names the given arguments. It raises `TypeError` as a call of `api` does."""
     code = inspect.unwrap(api).__code__
     positional = code.co_varnames[1 : code.co_argcount]
-    accepted: set[tuple[int | str, ...]] = set()
+    accepted: set[tuple[object, ...]] = set()
 
     def by_name(arguments: tuple[Any, ...], more: dict[str, Any]) -> dict[str, Value]:
         # Binding is slow. Its success depends only on the form of a call, of which a program has few.

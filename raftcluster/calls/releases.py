@@ -64,12 +64,12 @@ RELEASES: Final = (
             "propose": ["caller"],
         },
     ),
-    Additions("0.5", minor=4, calls=[], arguments={}),
+    Additions("0.5", minor=4, calls=[], arguments={"config.problem": ["applied"]}),
 )
 MINOR: Final = RELEASES[-1].minor
 
 RESTART_NODE: Final = "restart the node: it runs an older version than this process"
-_DISPENSABLE: Final = ("author", "caller", "force", "look_at")
+_DISPENSABLE: Final = ("applied", "author", "caller", "force", "look_at")
 """A node that lacks one of these arguments does what was asked without it."""
 
 

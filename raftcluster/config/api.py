@@ -95,7 +95,7 @@ class Config:
         self._typed = TypedSettings(partial(register_schema, host), partial(read_values, host))
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host), confirm)
-        self.worker_problems = WorkerProblems()  # The call `config.problem` fills this.
+        self.worker_problems = WorkerProblems(self._on_worker_progress)  # The call `config.problem` fills this.
         self.local = LocalConfig(local)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
@@ -202,7 +202,7 @@ class Config:
         compared = self._compared(conditions)
         check_note(author, reason)
         check_schemas(self._host, wanted)
-        self._typed.check(wanted)
+        self._typed.check(wanted, partial(read_values, self._host))
         while True:
             sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
             command = ["transact", compared, sent, author, reason, self._host.name]
@@ -306,7 +306,11 @@ class Config:
         self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
-        """Return how far each member that uses `apply` has got: its revision, and its problem if it has one."""
+        """Return how far each member that uses `apply` has got: its revision, and its problem if it has one.
+
+        If only its workers use `apply`, a member has the newest revision that one of them has applied. While some of
+        them fail, it has the revision and the problem of the one that trails most.
+        """
         found = self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
         if not found or self._members is None:
             return found
@@ -547,6 +551,9 @@ class Config:
     def _on_apply(self, index: int) -> None:
         self._followers.signal()
         self._reconciler.wake()
+
+    def _on_worker_progress(self) -> None:
+        self._reconciler.report_for_workers(lambda: self.worker_problems.progress(time.monotonic()))
 
     def _cursor(self, prefix: str, since: int | None) -> StreamCursor[ConfigVersion]:
         check_prefix(prefix)

@@ -125,6 +125,7 @@ class ConfigReconciler(Background):
         """This many steps in a row have left something to apply or to report."""
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
+        self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
     def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:
         """See `Config.apply`."""
@@ -134,6 +135,12 @@ class ConfigReconciler(Background):
         with self._lock:
             self.start()
             self._targets.append(_Target(prefix, apply, lifetime or math.inf, needs_quorum))
+        self._wake.set()
+
+    def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
+        """Report the revision and the problem that `progress` returns, unless this process has functions of its own."""
+        self._progress_of_workers = progress
+        self.start()
         self._wake.set()
 
     def problems(self) -> list[str]:
@@ -149,7 +156,7 @@ class ConfigReconciler(Background):
         pauses = [each.due - time.monotonic() for each in list(self._targets)]
         if self._failures:
             pauses.append(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(self._failures, 16)))
-        return max(min(pauses), RETRY_SECONDS)
+        return max(min(pauses, default=math.inf), RETRY_SECONDS)
 
     def _catch_up(self) -> None:
         """Wait for a quorum, but not for long.
@@ -178,11 +185,14 @@ class ConfigReconciler(Background):
                 each.update(self._read)
             if ready != targets:
                 return False
-            problem = next((each.problem for each in targets if each.problem), "")
-            state = min(each.revision for each in targets), problem
-            if state != self._reported:
-                self._report(*state)
-                self._reported = state
+            if targets:
+                revision = min(each.revision for each in targets)
+                problem = next((each.problem for each in targets if each.problem), "")
+            else:
+                revision, problem = self._progress_of_workers()
+            if (revision, problem) != self._reported:
+                self._report(revision, problem)
+                self._reported = revision, problem
         except (Unavailable, OutcomeUnknown) as error:
             log.debug("the progress of the configuration will be reported later: %s", error)
             return False

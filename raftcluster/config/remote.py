@@ -8,9 +8,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.calls.call import Call, Resumption
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.items import Items
 from raftcluster.calls.node_client import NODE_SHARE
+from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.results import (
     ApplyReportDict,
     ConfigVersionDict,
@@ -22,9 +23,10 @@ from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions, read_changed
-from raftcluster.config.rules import KINDS, check_prefix, override
+from raftcluster.config.rules import KINDS, check_prefix, check_revision, override
 from raftcluster.config.typed_settings import read_values, register_schema
 from raftcluster.errors import MissingPrivilege
+from raftcluster.internal.waiting.aio import twin
 
 CALLS: Final = CallTable(KINDS)
 
@@ -36,16 +38,21 @@ def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
     return Items([(versions, revision), *values.items()])
 
 
-def _problem(node: Any, *, worker: str, problem: str) -> None:
-    """Take the error of a function that a worker gave to `apply`. An empty `problem` says that it works again."""
-    node.config.worker_problems.note(time.monotonic(), str(worker), str(problem))
+def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None) -> None:
+    """Take the error of a function that a worker gave to `apply`, and the revision that the worker has applied.
+
+    An empty `problem` says that its functions work. A worker of release 0.4 names no revision.
+    """
+    if applied is not None:
+        check_revision(applied)
+    node.config.worker_problems.note(time.monotonic(), str(worker), str(problem), applied)
 
 
 # These serve the methods of `worker.WorkerConfig`.
 CALLS.add(Call("config.schema", api=Config.register, run=register_schema))
 CALLS.add(Call("config.values", api=Config.load, run=read_values))
-CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
-CALLS.add(Call("config.problem", api=_problem, run=_problem))
+CHANGED: Final = CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
+CALLS.add(Call("config.problem", api=_problem, run=_problem, is_brief=True))
 
 
 _OWNERS_KEYS: Final = ("local/raftcluster/", "local/maillog/")
@@ -66,8 +73,8 @@ class RemoteLocal(ApiPart):
 
     set, aset = CALLS.call("config.local.set", LocalConfig.set, restrict=_own_keys_only)
     delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete, restrict=_own_keys_only)
-    get, aget = CALLS.call("config.local.get", LocalConfig.get, right="change")
-    keys, akeys = CALLS.call("config.local.keys", LocalConfig.keys, right="change")
+    get, aget = CALLS.call("config.local.get", LocalConfig.get, has_default=True, is_brief=True, right="change")
+    keys, akeys = CALLS.call("config.local.keys", LocalConfig.keys, is_brief=True, right="change")
 
 
 def _by_key(entries: Sequence[Value]) -> Value:
@@ -80,16 +87,18 @@ class RemoteConfig(ApiPart):
     def _type_checked(self, arguments: dict[str, Any]) -> dict[str, Value]:
         """Return the arguments of `set`, `delete` or `transact` with a deadline, if their types accept them."""
         if "changes" in arguments:
-            self.check_types(arguments["changes"])
+            changes = arguments["changes"]
         else:
             key = arguments["key"] if arguments.get("node") is None else override(arguments["node"], arguments["key"])
-            self.check_types([["set", key, arguments["value"]] if "value" in arguments else ["delete", key]])
+            changes = [["set", key, arguments["value"]] if "value" in arguments else ["delete", key]]
+        preparation = Preparation(self._client, arguments.get("deadline"))
+        self._check_types(changes, preparation)
         if arguments.get("deadline") is None and self._client.timeout is None:
             with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
                 return {**arguments, "deadline": default_deadline(len(pack(arguments))) / NODE_SHARE}
-        return arguments
+        return preparation.with_time_left(arguments)
 
-    get, aget = CALLS.call("config.get", Config.get, right="change")
+    get, aget = CALLS.call("config.get", Config.get, has_default=True, right="change")
     effective, aeffective = CALLS.call(
         "config.effective", Config.effective, returns=Returns[ConfigVersionDict | None], right="change"
     )
@@ -104,8 +113,9 @@ class RemoteConfig(ApiPart):
     set, aset = CALLS.call("config.set", Config.set, prepare=_type_checked, right="change")
     delete, adelete = CALLS.call("config.delete", Config.delete, prepare=_type_checked, right="change")
     transact, atransact = CALLS.call("config.transact", Config.transact, prepare=_type_checked, right="change")
-    rollback, arollback = CALLS.call("config.rollback", Config.rollback, right="change")
-    revision_at, arevision_at = CALLS.call("config.revision_at", Config.revision_at, right="change")
+    rollback = CALLS.call("config.rollback", Config.rollback, prepare=if_node_answers, right="change")[0]
+    arollback = twin(rollback)
+    revision_at, arevision_at = CALLS.call("config.revision_at", Config.revision_at, is_brief=True, right="change")
     log, alog = CALLS.listed("config.log", Config.log, returns=Returns[list[ConfigVersionDict]], right="change")
     history, ahistory = CALLS.listed(
         "config.history", Config.history, returns=Returns[list[ConfigVersionDict]], right="change"
@@ -144,3 +154,7 @@ class RemoteConfig(ApiPart):
 
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
         """Raise `InvalidValue` for changes that a type of this process does not accept. Only workers register types."""
+        self._check_types(changes, Preparation(self._client, None))
+
+    def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
+        """Do as `check_types` does, and read the present values through `preparation`."""

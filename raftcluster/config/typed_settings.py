@@ -31,6 +31,9 @@ _DESCRIBED: Final = (
 )
 """A schema says all that there is to say about these parts of an annotation."""
 
+ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
+"""Does what `read_values` does at the node."""
+
 log = logging.getLogger("raftcluster.config")
 
 
@@ -40,7 +43,7 @@ class TypedSettings:
     def __init__(
         self,
         register: Callable[[str, Value, int, float], int],
-        values: Callable[[str, str | None, Consistency], Mapping[str, Value]],
+        values: ReadValues,
     ) -> None:
         """The arguments are `register_schema` and `read_values` at the node, which may run in another process."""
         self._register = register
@@ -70,7 +73,7 @@ class TypedSettings:
             raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy="register it first")
         return instance_of(model, prefix, self._values(prefix, node, consistency))
 
-    def check(self, changes: Sequence[Sequence[Value]]) -> None:
+    def check(self, changes: Sequence[Sequence[Value]], read: ReadValues) -> None:
         """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`."""
         touched: dict[tuple[str, str], dict[str, Sequence[Value]]] = {}
         for change in changes:
@@ -81,7 +84,7 @@ class TypedSettings:
                     if prefix in self._models:
                         touched.setdefault((prefix, "" if shared == key else key.split("/")[1]), {})[name] = change
         for (prefix, node), changed in touched.items():
-            values = {name: value for name, value in self._values(prefix, node, "local").items() if name not in changed}
+            values = {name: value for name, value in read(prefix, node, "local").items() if name not in changed}
             values |= {name: change[2] for name, change in changed.items() if change[0] == "set"}
             instance_of(self._models[prefix], prefix, values)
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.releases import NodeTooOld
-from raftcluster.calls.remote_stream import StreamClient
+from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
-from raftcluster.config.remote import RemoteConfig
+from raftcluster.config.remote import CHANGED, RemoteConfig
 from raftcluster.config.rules import check_prefix
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import RaftclusterError
@@ -28,7 +29,7 @@ class WorkerConfig(RemoteConfig):
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
-        self._typed = TypedSettings(self._register_schema, self._values)
+        self._typed = TypedSettings(self._register_schema, partial(_read_values, client.call))
         self._reconciler = _PollingReconciler(client)
 
     def register(self, prefix: str, model: type, *, version: int = 1, deadline: float = 10.0) -> int:
@@ -55,8 +56,8 @@ class WorkerConfig(RemoteConfig):
     def _prepares_slowly(self) -> bool:
         return self._typed.has_types()
 
-    def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
-        self._typed.check(changes)
+    def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
+        self._typed.check(changes, partial(_read_values, preparation.read))
 
     def close(self) -> None:
         """End the calls of `apply`; `Worker.close` does it."""
@@ -71,8 +72,9 @@ class WorkerConfig(RemoteConfig):
             self._client.call("config.schema", prefix=prefix, document=document, version=version, deadline=deadline)
         )
 
-    def _values(self, prefix: str, node: str | None, consistency: Consistency) -> Value:
-        return self._client.call("config.values", prefix=prefix, node=node, consistency=consistency)
+
+def _read_values(call: Callable[..., Value], prefix: str, node: str | None, consistency: Consistency) -> Value:
+    return call("config.values", prefix=prefix, node=node, consistency=consistency)
 
 
 class _PollingReconciler(ConfigReconciler):
@@ -84,25 +86,22 @@ class _PollingReconciler(ConfigReconciler):
         self._client = client
         self._revision: int | None = None
         self._id = os.urandom(8).hex()
-        self._may_have_alarm = False
-        """This is true from an error until the node has learned of its end."""
 
     def _reconcile(self) -> bool:
         is_applied = super()._reconcile()
-        self._send_problem("; ".join(self.problems()))
-        return is_applied and not self._may_have_alarm
-
-    def _send_problem(self, problem: str) -> None:
-        if not problem and not self._may_have_alarm:
-            return
-        self._may_have_alarm = True
-        with suppress(RaftclusterError):  # The node is down, so the next step tries again.
+        applied = None if self._reported is None else self._reported[0]
+        try:
+            # This is sent after every attempt, because the node forgets an error that is not repeated.
             with suppress(NodeTooOld):
-                self._client.call("config.problem", worker=self._id, problem=problem)
-            self._may_have_alarm = bool(problem)
+                self._client.call(
+                    "config.problem", worker=self._id, problem="; ".join(self.problems()), applied=applied
+                )
+        except RaftclusterError:  # The node is down, so the next step tries again.
+            return False
+        return is_applied
 
     def _read_remotely(self, prefix: str, known: Versions | None) -> PrefixValues:
-        (versions, revision), *values = self._client.stream("config.changed", prefix=prefix, known=known)
+        (versions, revision), *values = listing(self._client, CHANGED, {"prefix": prefix, "known": known})
         return PrefixValues(versions, dict(values), revision)
 
     def _pause(self, seconds: float) -> None:

@@ -59,9 +59,9 @@ class RemoteNotifications(ApiPart):
         run_in_loop=lambda node, **given: node.notifications.acursor(**given),
         right="read",
     )
-    advance, aadvance = CALLS.call("notifications.advance", Notifications.advance, right="change")
-    seek, aseek = CALLS.call("notifications.seek", Notifications.seek, right="change")
-    forget, aforget = CALLS.call("notifications.forget", Notifications.forget, right="change")
+    advance, aadvance = CALLS.call("notifications.advance", Notifications.advance, is_brief=True, right="change")
+    seek, aseek = CALLS.call("notifications.seek", Notifications.seek, is_brief=True, right="change")
+    forget, aforget = CALLS.call("notifications.forget", Notifications.forget, is_brief=True, right="change")
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)

@@ -45,8 +45,10 @@ class Scores(msgspec.Struct):
 
 
 @pytest.fixture
-def node() -> LocalNode:
-    return LocalNode()
+def node() -> Iterator[LocalNode]:
+    node = LocalNode()
+    yield node
+    node.config.close()
 
 
 @pytest.fixture
@@ -136,6 +138,39 @@ def test_the_node_has_an_alarm_while_any_worker_cannot_apply(node, server, worke
 
     node.config.set("scores/tag", "5")
     eventually(lambda: not node.config.troubles())
+
+
+def test_a_node_reports_what_its_workers_have_applied(node, worker):
+    def apply(values, revision):
+        int(values["scores/tag"])
+
+    def reported():
+        return [(report.revision, "ValueError" in report.problem) for report in node.config.reports()]
+
+    first = node.config.set("scores/tag", "4")
+    worker.config.apply("scores/", apply)
+    eventually(lambda: reported() == [(first, False)])
+    node.config.set("scores/tag", "five")
+    eventually(lambda: reported() == [(first, True)])
+    last = node.config.set("scores/tag", "5")
+    eventually(lambda: reported() == [(last, False)])
+
+
+def test_only_a_living_worker_that_fails_holds_the_report_back():
+    problems = WorkerProblems()
+    problems.note(0, "ended", "", 1)
+    problems.note(0, "failing", "error", 2)
+    problems.note(0, "working", "", 3)
+    assert problems.progress(0) == (2, "in a worker, error")
+    assert problems.progress(KEPT_SECONDS) == (3, "")
+
+
+@pytest.mark.parametrize("default", [object(), (1, 2), []], ids=["sentinel", "tuple", "list"])
+def test_a_default_is_returned_itself(worker, default):
+    worker.config.set("nothing", None)
+    assert worker.config.get("nothing", default) is None
+    assert worker.config.get("absent", default) is default
+    assert asyncio.run(worker.config.local.aget("local/absent", default=default)) is default
 
 
 def test_the_errors_of_dead_workers_are_bounded_and_forgotten():

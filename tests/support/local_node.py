@@ -61,6 +61,7 @@ class LocalNode:
         self.teardown = LocalTeardown(self.id)
         self.backups = ScheduledBackups(self.config.local, "test", lambda with_mail: iter(()), ())
         self.has_mail = True
+        self.has_app = False
         self._mail = MailExtensions()  # They are not opened: they only lend their calls to the APIs above.
         self._mail.files.files = self.files
         self._mail.greylist.greylist = self.greylist

@@ -13,7 +13,7 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.calls.call import Call, OnResult, Shortcut
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
 from raftcluster.codec import Value
 from raftcluster.internal.request_ids import draws_one_id
@@ -96,7 +96,9 @@ def _without_secrets(result: Any) -> Any:
 class RemoteCorrespondents(ApiPart):
     """`Greylist.correspondents` in another process, which reads the log."""
 
-    add, aadd = CALLS.call("greylist.correspondents.add", CorrespondentsSignatures.add, right="change")
+    add, aadd = CALLS.call(
+        "greylist.correspondents.add", CorrespondentsSignatures.add, prepare=if_node_answers, right="change"
+    )
 
     @draws_one_id
     def load(self, postfix_log: BufferedIOBase) -> int:
@@ -126,12 +128,15 @@ class RemoteGreylist(ApiPart):
     settings_history, asettings_history = CALLS.call(
         "greylist.settings_history",
         GreylistSignatures.settings_history,
+        is_brief=True,
         returns=Returns[list[SettingsChangeDict]],
         right="read",
         redact=_without_secrets,
     )
     configure, aconfigure = CALLS.call("greylist.configure", GreylistSignatures.configure, right="change")
-    exemptions, aexemptions = CALLS.call("greylist.exemptions", GreylistSignatures.exemptions, right="read")
+    exemptions, aexemptions = CALLS.call(
+        "greylist.exemptions", GreylistSignatures.exemptions, is_brief=True, right="read"
+    )
     renew_exemptions, arenew_exemptions = CALLS.call(
         "greylist.renew_exemptions",
         GreylistSignatures.renew_exemptions,

@@ -27,13 +27,17 @@ class RemoteLists(ApiPart):
     show, ashow = CALLS.call("greylist.lists.show", GreylistLists.show, returns=Returns[ListPageDict], right="change")
     test, atest = CALLS.call("greylist.lists.test", GreylistLists.test, returns=Returns[ListTestDict], right="change")
     changes, achanges = CALLS.call(
-        "greylist.lists.changes", GreylistLists.changes, returns=Returns[list[ListChangeDict]], right="change"
+        "greylist.lists.changes",
+        GreylistLists.changes,
+        is_brief=True,
+        returns=Returns[list[ListChangeDict]],
+        right="change",
     )
     revision, arevision = CALLS.call("greylist.lists.revision", GreylistLists.revision, right="change")
     files, afiles = CALLS.call(
         "greylist.lists.files", GreylistLists.files, returns=Returns[list[ListFileDict]], right="change"
     )
-    part, apart = CALLS.call("greylist.lists.part", GreylistLists.part, right="change")
+    part, apart = CALLS.call("greylist.lists.part", GreylistLists.part, is_brief=True, right="change")
     put_part, aput_part = CALLS.call("greylist.lists.put_part", GreylistLists.put_part, right="change")
     put_file, aput_file = CALLS.call("greylist.lists.put_file", GreylistLists.put_file, right="change")
     load = file_import.load

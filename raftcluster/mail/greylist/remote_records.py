@@ -47,12 +47,16 @@ class RemoteRecords(ApiPart):
         right="change",
     )
     acts, aacts = CALLS.call(
-        "greylist.records.acts", Records.acts, returns=Returns[list[RecordsActDict]], right="change"
+        "greylist.records.acts", Records.acts, is_brief=True, returns=Returns[list[RecordsActDict]], right="change"
     )
     page, apage = CALLS.call("greylist.records.page", Records.page, right="change")
-    header, aheader = CALLS.call("greylist.records.header", Records.header, right="change")
-    put, aput = CALLS.call("greylist.records.put", Records.put, restrict=_with_real_author, right="change")
-    put_clients, aput_clients = CALLS.call("greylist.records.put_clients", Records.put_clients, right="change")
+    header, aheader = CALLS.call("greylist.records.header", Records.header, is_brief=True, right="change")
+    put, aput = CALLS.call(
+        "greylist.records.put", Records.put, is_brief=True, restrict=_with_real_author, right="change"
+    )
+    put_clients, aput_clients = CALLS.call(
+        "greylist.records.put_clients", Records.put_clients, is_brief=True, right="change"
+    )
 
     def export(self, form: Format = "jsonl") -> Iterator[str]:
         """Return the lines of a file with all records that have not expired, as `Records.export` does."""

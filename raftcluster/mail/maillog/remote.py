@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import twin
+from raftcluster.mail.text import cut
 
 CALLS: Final = CallTable()
 
@@ -13,8 +16,15 @@ CALLS: Final = CallTable()
 class RemoteMailLog(ApiPart):
     """`Node.maillog` in another process, for decisions of its own protections."""
 
-    @CALLS.declared("maillog.write", workers=True)
     def write(self, /, category: str, action: str, **about: str | bytes) -> None:
         """See `MailLog.write`, which lists the other arguments."""
+        entry = {"category": category, "action": action, **about}
+        self._send({name: cut(value) for name, value in entry.items()})
 
     awrite = twin(write)
+
+    def _send(self, entry: dict[str, Value]) -> None:
+        self._client.call(WRITE.name, **entry)
+
+
+WRITE: Final = CALLS.add(Call("maillog.write", api=RemoteMailLog.write, is_brief=True))

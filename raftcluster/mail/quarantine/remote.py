@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.mail.quarantine.api import Quarantine
@@ -35,12 +36,6 @@ def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
     return extension.quarantine.capture(Envelope.of(envelope), **about)
 
 
-def _to_capture(quarantine: Any, arguments: dict[str, Any]) -> dict[str, Value]:
-    """The id is chosen here, so that a repeated call stores the envelope once."""
-    chosen = {"id": quarantine.new_id() if arguments.get("id") is None else arguments["id"]}
-    return {**arguments, "envelope": arguments["envelope"].values(), **chosen}
-
-
 def _exported(extension: Any, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:
     message = extension.quarantine.export(id, author=author, deadline=deadline)
     return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
@@ -56,6 +51,14 @@ def _copies(extension: Any, *, id: str) -> Value:
 
 class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node seals the envelopes, and keeps the key for that."""
+
+    def _to_capture(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        """The id is chosen here, so that a repeated call stores the envelope once."""
+        arguments = {**arguments, "envelope": arguments["envelope"].values()}
+        preparation = Preparation(self._client, arguments.get("deadline"))
+        if arguments.get("id") is None:
+            arguments["id"] = preparation.read("quarantine.new_id")
+        return preparation.with_time_left(arguments)
 
     list, alist = CALLS.call("quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change")
     search, asearch = CALLS.call(
@@ -100,11 +103,15 @@ class RemoteQuarantine(ApiPart):
         "quarantine.settings", Quarantine.settings, returns=Returns[QuarantineSettingsDict], right="read"
     )
     settings_after, asettings_after = CALLS.call(
-        "quarantine.settings_after", Quarantine.settings_after, returns=Returns[QuarantineSettingsDict], right="read"
+        "quarantine.settings_after",
+        Quarantine.settings_after,
+        is_brief=True,
+        returns=Returns[QuarantineSettingsDict],
+        right="read",
     )
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, returns=Returns[QuarantineUsageDict], right="read")
-    new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id)
+    new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
     capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
     @CALLS.declared("quarantine.census", _census)

@@ -1,0 +1,42 @@
+"""Calls that a client makes before the one that its caller has asked for, and that share the deadline of that one."""
+
+from __future__ import annotations
+
+import time
+
+from raftcluster.calls.node_client import NodeClient
+from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.internal.arguments import check_deadline
+
+
+class Preparation:
+    """Makes the reads that prepare one call, and deducts their time from its deadline."""
+
+    def __init__(self, client: NodeClient, deadline: float | None) -> None:
+        self._client = client
+        self.deadline = deadline
+        """The seconds that are left. With None, each call has its usual deadline."""
+
+    def read(self, method: str, **arguments: Value) -> Value:
+        """Make a call that changes nothing, and return its result. Raises `Unavailable` if none comes in time."""
+        client = self._client
+        outgoing = client.outgoing(method, arguments, None)
+        if self.deadline is not None:
+            check_deadline(self.deadline)
+            outgoing = outgoing._replace(seconds=self.deadline, patience=client.patience(self.deadline))
+        started = time.monotonic()
+        connection = client.connection()
+        try:
+            result = client.result(connection, method, *connection.wait(outgoing))
+        except OutcomeUnknown as error:
+            raise Unavailable(error.message, subject=error.subject, remedy="ask again") from error
+        finally:
+            client.release(connection)
+        if self.deadline is not None:
+            self.deadline = max(self.deadline - (time.monotonic() - started), 0.001)
+        return result
+
+    def with_time_left(self, arguments: dict[str, Value]) -> dict[str, Value]:
+        """Return the arguments of the prepared call, with what is left of its deadline."""
+        return arguments if self.deadline is None else {**arguments, "deadline": self.deadline}

@@ -1,0 +1,143 @@
+"""A worker's calls end soon beside a node that does not answer, and its mail log holds up no mail."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from contextlib import contextmanager
+
+import msgspec
+import pytest
+
+from raftcluster import Client, Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
+from raftcluster.internal import limits
+from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.mail.maillog import worker as maillog
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+TOO_LONG = 20
+"""A call that ignores its deadline takes 30 seconds or more in these tests."""
+
+
+class Scores(msgspec.Struct):
+    tag: int = 5
+
+
+@pytest.fixture(scope="module")
+def node(real_nodes):
+    with Cluster(1, replay=False) as cluster:
+        yield cluster[0]
+
+
+@pytest.fixture
+def server(node, tmp_path):
+    server = WorkerServer(node, tmp_path / "w")
+    server.start()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def worker(server):
+    with Worker(server.path, patience=60) as worker:
+        worker.config.register("scores", Scores)
+        yield worker
+
+
+@contextmanager
+def paused(server):
+    meeting = threading.Barrier(2)
+
+    def stand_still():
+        meeting.wait()
+        meeting.wait()
+
+    server._thread.loop.call_soon_threadsafe(stand_still)
+    meeting.wait()
+    try:
+        yield
+    finally:
+        meeting.wait()
+
+
+@contextmanager
+def soon():
+    started = time.monotonic()
+    yield
+    assert time.monotonic() - started < TOO_LONG
+
+
+def test_the_reads_before_a_change_keep_its_deadline(server, worker):
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+    with paused(server):
+        for call in (
+            lambda: worker.config.set("scores/tag", 1, deadline=0.05),
+            lambda: asyncio.run(worker.config.adelete("scores/tag", deadline=0.05)),
+            lambda: worker.config.transact([], [("set", "scores/tag", 1)], deadline=0.05),
+            lambda: worker.quarantine.capture(envelope, digest=bytes(32), size=1, reference="a", deadline=0.05),
+        ):
+            with soon(), pytest.raises(Unavailable):
+                call()
+
+
+def test_calls_without_a_deadline_have_the_usual_one(server, worker, monkeypatch):
+    monkeypatch.setattr(limits, "CALL_SECONDS", 0.05)
+    with paused(server):
+        for call in (
+            lambda: worker.config.rollback(0),
+            lambda: asyncio.run(worker.config.arollback(0)),
+            lambda: worker.greylist.correspondents.add([("ben@example.org", "anna@example.net")]),
+            lambda: worker.greylist.records.acts(),
+        ):
+            with soon(), pytest.raises((Unavailable, OutcomeUnknown)):
+                call()
+
+
+def test_only_calls_that_may_take_long_lack_a_deadline():
+    calls = Client("unused")._calls.values()
+    without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
+    get_one_when_made = "check config.delete config.set config.transact"
+    ask_the_node_first = "config.rollback greylist.correspondents.add"
+    may_take_long = """config.local.delete config.local.set config.verify greylist.lists.test greylist.renew_exemptions
+    quarantine.describe quarantine.headers quarantine.is_malware quarantine.release quarantine.release_many
+    quarantine.select status"""
+    assert without == {*get_one_when_made.split(), *ask_the_node_first.split(), *may_take_long.split()}
+
+
+def is_logged(node, action):
+    return any(entry.action == action for entry in node.maillog.read())
+
+
+def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worker, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "CALL_SECONDS", 0.4)
+    monkeypatch.setattr(maillog, "RETRY_INTERVAL", 0.2)
+    monkeypatch.setattr(maillog, "_warnings", QuietLog(logging.getLogger("raftcluster.workers")))
+
+    def write_many():
+        with soon():
+            for _ in range(500):
+                worker.maillog.write("antispam", "Lost")
+            asyncio.run(worker.maillog.awrite("antispam", "Lost"))
+
+    def has_resumed():
+        worker.maillog.write("antispam", "Resumed")
+        return is_logged(node, "Resumed")
+
+    with paused(server):
+        write_many()
+    eventually(has_resumed)
+    server.close()
+    write_many()
+    assert caplog.text.count("an entry of the mail log may be lost") == 1
+
+
+def test_a_callback_writes_to_the_mail_log_as_it_does_at_a_node(node, worker):
+    mail = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
+    worker.greylist.submit(lambda *_: worker.maillog.write("antispam", "Called back"), **mail)
+    eventually(lambda: is_logged(node, "Called back"))
