@@ -85,7 +85,7 @@ def test_a_worker_loads_little_of_the_node_and_nothing_while_it_handles_mail() -
     assert done.returncode == 0, done.stderr
     at_first, *later = done.stdout.splitlines()
     assert [name for name in at_first.split() if name in NOT_IN_A_WORKER] == []
-    assert later == []
+    assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
 
 
 def test_a_node_without_name_servers_checks_mail_without_the_libraries_for_dns(tmp_path: Path) -> None:

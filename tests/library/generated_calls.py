@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import email
 import hashlib
 import inspect
+from collections.abc import Iterator
 from operator import attrgetter
 from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from raftcluster import Client, Envelope, Mail
+from raftcluster.config import limits as config_limits
+from raftcluster.internal import limits
+from raftcluster.notifications.limits import NOTIFICATION_TEXT_BYTES
 from raftcluster.objects import Counter, Dict, Queue
 
 
@@ -27,6 +32,9 @@ EIGHT_BIT = b"j\xfcrgen@example.net"
 ODD_TEXTS = ["", " ", "grüße ☃", "a\0b", "a\r\nb", "x" * 2000, "\ud800", EIGHT_BIT.decode("utf-8", "surrogateescape")]
 IDS = [f"{number:032x}" for number in range(1, 6)]
 ADDRESSES = ["anna@example.net", "Ben@Example.ORG", "carl@bücher.example"]
+SENTINEL = object()
+HEADER = email.message_from_bytes("Subject: Grüße\r\n\r\n".encode())["Subject"]
+"""For raw UTF-8, Python's parser returns a `Header` and not a text."""
 
 REACHED_THROUGH = {
     "check": ["greylist.check", "greylist.check_many"],
@@ -108,6 +116,38 @@ VALUES: dict[str, list[Any]] = {
     "why": [None, ["a file", "anna", ""], ["a file", "\udcfc", ""]],
 }
 """The usual values of each parameter. A key may begin with the first words of the calls that it is for."""
+
+
+def _around(*sizes: int) -> list[str]:
+    """Return texts on both sides of each limit, whether or not it counts the five bytes that msgpack adds."""
+    return ["x" * (size + more) for size in sizes for more in (-5, 1)]
+
+
+def _largest_changes(count: int) -> list[list[Any]]:
+    size = config_limits.CONFIG_VALUE_BYTES - 5
+    return [["set", f"large/{number}", bytes([count, number]).ljust(size)] for number in range(count)]
+
+
+EDGES: dict[str, list[Any]] = {
+    "config changes": [
+        *map(_largest_changes, (2, 3)),
+        *([["set", f"many/{n}", n] for n in range(config_limits.TRANSACTION_KEYS + more)] for more in (0, 1)),
+    ],
+    "config value": [
+        *_around(config_limits.CONFIG_INLINE_BYTES, config_limits.CONFIG_VALUE_BYTES),
+        *([0] * (config_limits.CONFIG_VALUE_ITEMS + more) for more in (-1, 1)),
+    ],
+    "default": [SENTINEL],
+    "greylist.check_many mails": [[Mail("192.0.2.9", None, "", "ben@example.org", helo=EIGHT_BIT)]],
+    "helo": [b"mx.example.net", EIGHT_BIT, None],
+    "item": _around(limits.RESULT_BYTES, limits.OPERATION_BYTES),
+    "key": _around(limits.NAME_BYTES, limits.KEY_BYTES),
+    "maillog subject": [HEADER, EIGHT_BIT, None, 17, ("a", "b"), "x" * 3 * limits.FRAME_BYTES],
+    "notes value": _around(limits.RESULT_BYTES, limits.OBJECT_ROW_BYTES),
+    "notifications text": _around(NOTIFICATION_TEXT_BYTES),
+    "payload": _around(limits.RESULT_BYTES, limits.OPERATION_BYTES),
+}
+"""Values at the limits of size, and of types that msgpack cannot carry unchanged. The keys are as in `VALUES`."""
 _ALWAYS_GIVEN = ("author", "deadline", "id", "lifetime", "wait")
 _KEYWORDS = ("client", "recipient", "sender")
 """These are tried where a method takes any keywords."""
@@ -139,13 +179,11 @@ def paths() -> list[str]:
 
 def random_step(random: Random, path: str, parts: Any) -> Step:
     """Return a call with the arguments that it needs and some others. One text in six is odd."""
-    method = Step(path, {}).method(parts)
-    function = method._method.function if hasattr(method, "_method") else method
     names = []
-    for name, each in inspect.signature(function).parameters.items():
+    for name, each in _parameters(path, parts).items():
         if each.kind is each.VAR_KEYWORD:
             names.append(random.choice(_KEYWORDS))
-        elif name != "self" and (each.default is each.empty or name in _ALWAYS_GIVEN or random.random() < 0.3):
+        elif each.default is each.empty or name in _ALWAYS_GIVEN or random.random() < 0.3:
             names.append(name)
     arguments = {name: _random_value(random, path, name) for name in names}
     if arguments.get("author") == "":  # A worker's user is then the author.
@@ -153,10 +191,34 @@ def random_step(random: Random, path: str, parts: Any) -> Step:
     return Step(path, arguments)
 
 
-def _random_value(random: Random, path: str, name: str) -> Any:
+def edge_steps(parts: Any) -> Iterator[Step]:
+    """Yield a call for each value of `EDGES` and each method that has its parameter. The other arguments are usual."""
+    for path in paths():
+        parameters = _parameters(path, parts)
+        usual = {
+            name: _values_in(VALUES, path, name)[0]
+            for name, each in parameters.items()
+            if each.kind is not each.VAR_KEYWORD and (each.default is each.empty or name in _ALWAYS_GIVEN)
+        }
+        for name in parameters:
+            for value in _values_in(EDGES, path, name):
+                yield Step(path, {**usual, name: value})
+
+
+def _parameters(path: str, parts: Any) -> dict[str, inspect.Parameter]:
+    method = Step(path, {}).method(parts)
+    function = method._method.function if hasattr(method, "_method") else method
+    return {name: each for name, each in inspect.signature(function).parameters.items() if name != "self"}
+
+
+def _values_in(table: dict[str, list[Any]], path: str, name: str) -> list[Any]:
     words = path.split(".")
     keys = [f"{'.'.join(words[:count])} {name}".strip() for count in range(len(words), -1, -1)]
-    known = [key for key in keys if key in VALUES]
-    assert known, f"add values for the parameter {name} of {path} to VALUES"
-    value = random.choice(VALUES[known[0]])
+    return next((table[key] for key in keys if key in table), [])
+
+
+def _random_value(random: Random, path: str, name: str) -> Any:
+    values = _values_in(VALUES, path, name)
+    assert values, f"add values for the parameter {name} of {path} to VALUES"
+    value = random.choice(values)
     return random.choice(ODD_TEXTS) if isinstance(value, str) and random.random() < 1 / 6 else value

@@ -10,6 +10,7 @@ import asyncio
 import io
 import os
 import re
+import reprlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
@@ -21,8 +22,8 @@ import pytest
 from raftcluster import RaftclusterError, Worker, once
 from raftcluster.calls.protocol import plain
 from raftcluster.testing import Cluster
-from tests.library.generated_calls import BODY, Jobs, Notes, Runs, Step, parts_of, paths, random_step
-from tests.support.helpers import SEED
+from tests.library.generated_calls import BODY, Jobs, Notes, Runs, Step, edge_steps, parts_of, paths, random_step
+from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -118,3 +119,29 @@ def test_results_errors_and_effects_are_those_of_the_node(seed: int) -> None:
             is_same_work = not any(isinstance(first, tuple) and first != second for first, second in pairs)
             if is_same_work and not any(step.path.startswith(NOT_COVERED) for step in steps):
                 assert run_at_both(EFFECTS, first_node, second_node, request, random) == effects, ascii(steps)
+
+
+def logged_by_program(node: Any) -> list[Any]:
+    node.maillog.write("test", "End")
+    eventually(lambda: any(entry.action == "End" for entry in node.maillog.read()))
+    return [entry._replace(time=0, sequence=0) for entry in node.maillog.read() if entry.source == "product"]
+
+
+@pytest.mark.parametrize("is_awaited", [False, True], ids=["blocking", "asyncio"])
+def test_large_and_unusual_values_fare_as_at_the_node(is_awaited: bool) -> None:
+    reads = [
+        Step("config.get", {"key": "large/0"}),
+        Step("config.history", {"key": "a/b"}),
+        *(Step("config.diff", {"first": revision, "prefix": "large/0"}) for revision in range(8)),
+        Step("config.keys", {}),
+        Step("notifications.list", {}),
+    ]
+    with node_and_worker() as (node, _), node_and_worker() as (node_of_worker, worker):
+        differences = []
+        for step in [*edge_steps(node), *reads]:
+            expected = asyncio.run(outcome_of(step, node, is_awaited=is_awaited))
+            found = asyncio.run(outcome_of(step, worker, is_awaited=is_awaited))
+            if found != expected:
+                differences.append(f"{step.path} {reprlib.repr(step.arguments)}: {found!a:.200}, not {expected!a:.200}")
+        assert not differences, "\n".join(differences)
+        assert logged_by_program(node_of_worker) == logged_by_program(node)

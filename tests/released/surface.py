@@ -117,7 +117,6 @@ UNDOCUMENTED = """
     raftcluster.objects.CallBatch.__init__ raftcluster.extension.Call.run_in_loop client.files.describe_doubts
     node.own_vote raftcluster.extension.Call.draws_id raftcluster.extension.Call.restrict node.config.worker_problems
     node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
-    node.own_vote raftcluster.extension.Call.draws_id raftcluster.extension.Call.restrict
     raftcluster.extension.Call.is_brief node.has_app
 """.split()
 """Names that only the library itself uses, and that no release has recorded."""
