@@ -56,7 +56,7 @@ class PendingCall:
         """Raises `FrameError` if the arguments cannot be sent."""
         call, arguments, ident, seconds, _ = outgoing
         is_plain = call.shortcut is not None and call.shortcut.is_valid(arguments)
-        self.packed = packed_request(number, call.name, arguments, ident, limits.FRAME_BYTES, is_plain)
+        self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
         self.outgoing = outgoing
         self.on_answer = on_answer
@@ -195,7 +195,7 @@ class Conversation:
         """Return the call's message for an older node. Raises `NodeTooOld` or `FrameError` if it cannot take it."""
         has_small_frames = self._node.is_worker and minor < MINOR_0_5
         frame_bytes = limits.WORKER_FRAME_BYTES if has_small_frames else limits.FRAME_BYTES
-        number, name, arguments, ident = unpack(pending.packed)
+        number, name, arguments, ident = unpack(pending.packed, limit_bytes=len(pending.packed))
         return packed_request(number, name, for_older_node(minor, name, arguments), ident, frame_bytes, is_plain=True)
 
     def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:

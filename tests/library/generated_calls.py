@@ -130,7 +130,7 @@ def _largest_changes(count: int) -> list[list[Any]]:
 
 EDGES: dict[str, list[Any]] = {
     "config changes": [
-        *map(_largest_changes, (2, 3)),
+        *map(_largest_changes, (3, 4, 5)),
         *([["set", f"many/{n}", n] for n in range(config_limits.TRANSACTION_KEYS + more)] for more in (0, 1)),
     ],
     "config value": [

@@ -238,7 +238,7 @@ def test_arguments_that_are_not_serializable_are_refused_in_the_worker(worker: W
     with pytest.raises(FrameError, match="not serializable"):
         worker.config.set("a", object())
     with pytest.raises(FrameError, match="a frame has at most"):
-        worker.config.set("a", "x" * limits.FRAME_BYTES)
+        worker.config.set("a", "x" * limits.REQUEST_FRAME_BYTES)
     with pytest.raises(Rejected, match=r"config\.get"):
         worker.call("config.get", name="x")
     assert worker.config.keys() == []
