@@ -23,7 +23,7 @@ def set_interpreter(path: str | os.PathLike[str] | None) -> None:
 
     Call this before `init` or `Node.open`. That Python is started without environment variables; if it needs some, name
     a script that sets them. A Python of this process's version is shown this process's packages, and any other needs
-    raftcluster installed.
+    raftcluster installed. So does the Python of a frozen program.
     """
     global _chosen
     _chosen = None if path is None else os.path.abspath(path)
@@ -44,7 +44,8 @@ def executable() -> str:
         path = f"{prefix}/bin/python{sys.version_info.major}.{sys.version_info.minor}"
         if os.access(path, os.X_OK):
             return path
-    raise Refusal("this program has no Python for the minting process", subject="interpreter", remedy=REMEDY)
+    problem = "a node signs certificates in a separate Python process, and this program has no Python to start"
+    raise Refusal(problem, subject="interpreter", remedy=REMEDY)
 
 
 def command(program: str) -> list[str]:
@@ -65,6 +66,8 @@ def _package_folders() -> list[str]:
 
     They keep the order of `sys.path`, because a later folder may have another version of an earlier one's package.
     """
+    if getattr(sys, "frozen", False):
+        return []  # The folder of a frozen program has only parts of its packages, which would hide the whole ones.
     found = set()
     for name in _PACKAGES:
         module = sys.modules.get(name)

@@ -116,7 +116,8 @@ def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
 
 def _refusal(problem: str) -> Refusal:
     executable = interpreter.executable()
-    return Refusal(f"the minting process {executable} {problem}", subject=executable, remedy=interpreter.REMEDY)
+    text = f"the process that signs certificates, {executable}, {problem}"
+    return Refusal(text, subject=executable, remedy=interpreter.REMEDY)
 
 
 # The following functions run in the child. After an upgrade, a running node of the previous version starts `run` of the

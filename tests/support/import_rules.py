@@ -130,6 +130,7 @@ OWNERS = {
     "prometheus_client": "raftcluster.server.web.metrics",
     "publicsuffixlist": "raftcluster.mail.greylist.client_names",
     "pydantic": "raftcluster.config.typed_settings",
+    "PyInstaller": "raftcluster.internal.pyinstaller_hooks.hook-raftcluster",
     "pytest": "raftcluster.pytest_plugin",
     "re2": "raftcluster.mail.greylist.lists.expressions",
     "rich": "raftcluster.cli.",

@@ -301,7 +301,7 @@ def test_a_child_that_cannot_run_is_a_refusal(monkeypatch: pytest.MonkeyPatch) -
     request = certificates.make_request(certificates.new_key(), "a")
     for executable in ("", "/nonexistent/python", "/bin/false", "/bin/true"):
         monkeypatch.setattr(interpreter, "_chosen", executable)
-        with pytest.raises(Refusal, match="minting process"):
+        with pytest.raises(Refusal, match="process that signs certificates"):
             mint.mint("mail", 1, {"a": request})
 
 

@@ -1,0 +1,12 @@
+"""Pre-forked gateways get their verdicts within the default deadline while leaders die. It needs an idle machine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftcluster.internal import limits
+from tests.e2e.gateways import greylist_across_killed_leaders
+
+
+def test_no_verdict_is_degraded_at_the_other_two_nodes(tmp_path: Path) -> None:
+    greylist_across_killed_leaders(tmp_path, kills=5, deadline=limits.CALL_SECONDS, processes=[150, 150, 150])

@@ -1,0 +1,70 @@
+"""PyInstaller freezes a node and a worker from the installed wheel, and needs no option for them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.gateways import PROGRAMS
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import free_ports
+from tests.support.served import SECONDS
+from tests.support.web_client import WebClient
+
+
+@pytest.fixture(scope="module")
+def frozen(artefact: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The folder of the frozen programs. The installation from which they were made is gone."""
+    folder = tmp_path_factory.mktemp("frozen")
+    installed = folder / "installed"
+    (wheel,) = artefact.rglob("raftcluster-*.whl")
+    options = ["-qq", "--no-index", "--no-deps", "--target", installed]
+    subprocess.run([sys.executable, "-m", "pip", "install", *options, wheel], check=True)
+    shutil.copytree(ROOT / "tests/support", installed / "tests/support")
+    for program, layout in (("frozen_node.py", "--onedir"), ("every_way.py", "--onefile")):
+        command = [sys.executable, "-m", "PyInstaller", "--log-level=WARN", layout, PROGRAMS / program]
+        subprocess.run(command, cwd=folder, env={**os.environ, "PYTHONPATH": str(installed)}, check=True)
+    shutil.rmtree(installed)
+    return folder / "dist"
+
+
+@pytest.fixture
+def node_command(frozen: Path, tmp_path: Path) -> list[str]:
+    return ["env", "-C", str(tmp_path), str(frozen / "frozen_node/frozen_node"), *map(str, free_ports(2))]
+
+
+@pytest.fixture
+def node(node_command: list[str], tmp_path: Path) -> Iterator[Child]:
+    child = Child("the node", [*node_command, sys.executable], tmp_path / "node.log", pipes=True)
+    yield child
+    child.kill()
+
+
+def test_a_frozen_node_serves_its_pages_and_a_frozen_worker(frozen: Path, node: Child, tmp_path: Path) -> None:
+    assert node.line(SECONDS) == "the extension is in use"
+    command = [frozen / "every_way", tmp_path / "workers.sock"]
+    worker = subprocess.run(command, input="frozen\n", capture_output=True, text=True, timeout=SECONDS)
+    assert (worker.returncode, worker.stdout, worker.stderr) == (0, "frozen\n", "")
+    web = WebClient(tmp_path / "data")
+    for path in ("/", "/metrics", "/overview", "/report/1d"):
+        assert web.get(path, web.token)[0] == 200, path
+    assert "Traceback" not in node.log.read_text()
+
+
+def test_a_frozen_node_says_what_signing_needs(node_command: list[str], tmp_path: Path) -> None:
+    def refusal(*python: Path) -> str:
+        done = subprocess.run([*node_command, *python], input="", capture_output=True, text=True, timeout=SECONDS)
+        assert done.returncode == 1
+        assert "name a Python that can import raftcluster: raftcluster.set_interpreter(PATH)" in done.stderr
+        return done.stderr
+
+    assert "a node signs certificates in a separate Python process" in refusal()
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "empty"], check=True)
+    assert "No module named 'raftcluster'" in refusal(tmp_path / "empty/bin/python")

@@ -1,0 +1,48 @@
+"""A worker of any release from 0.4 on that calls its node in every way: `python every_way.py SOCKET`.
+
+It does so for each word on standard input, and prints the word if all answers were right.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from itertools import islice
+from queue import SimpleQueue
+from typing import Any
+
+from raftcluster import Mail, Worker
+from tests.support.varied_mail import varied_mail
+
+SECONDS = 60.0
+
+
+def check_mail(worker: Worker, word: str) -> None:
+    first, second, third, fourth = islice(varied_mail(word), 4)
+    submitted: SimpleQueue[Any] = SimpleQueue()
+    worker.greylist.submit(lambda verdict, error: submitted.put(verdict or error), **first, deadline=SECONDS)
+    assert submitted.get(timeout=SECONDS).reason == "new"
+    assert worker.greylist.check(**second, deadline=SECONDS).reason == "new"
+    assert asyncio.run(worker.greylist.acheck(**third, deadline=SECONDS)).reason == "new"
+    verdicts = worker.greylist.check_many([Mail(**first), Mail(**fourth)], deadline=SECONDS)
+    assert [verdict.reason for verdict in verdicts] == ["early", "new"]
+
+
+def main(socket: str) -> None:
+    applied: SimpleQueue[Any] = SimpleQueue()
+    with Worker(socket) as worker:
+        worker.config.apply("site/", applied.put)
+        for word in map(str.strip, sys.stdin):
+            with worker.lease(word, wait=SECONDS):
+                worker.config.set("site/word", word, deadline=SECONDS)
+            assert worker.config.get("site/word") == word
+            assert worker.config.get("site/missing", "default") == "default"
+            while word not in applied.get(timeout=SECONDS).values():
+                pass
+            check_mail(worker, word)
+            worker.maillog.write("antispam", "Deleted", subject=word)
+            print(word, flush=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

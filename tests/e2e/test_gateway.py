@@ -1,0 +1,12 @@
+"""Pre-forked gateways greylist through workers, while the leader is killed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.gateways import greylist_across_killed_leaders
+
+
+def test_no_verdict_is_degraded_at_the_other_two_nodes(tmp_path: Path) -> None:
+    """The deadline outlasts an election on a busy machine. `mail_hosts/long_gateway.py` has the default one."""
+    greylist_across_killed_leaders(tmp_path, kills=1, deadline=30, processes=[150, 20, 20])

@@ -1,0 +1,86 @@
+"""Workers and nodes of release 0.4 and of this version work together, also while the node changes its version."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from tests.e2e.gateways import DEFERRED, PROGRAMS, Gateway, WithWorkers, socket_of, wait_for_checks
+from tests.released.releases import SINCE_0_4, environment, install
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Cluster, Served
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return install(SINCE_0_4[0], tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Served]:
+    with Cluster(tmp_path, 1, WithWorkers) as cluster:
+        yield cluster.nodes[0]
+
+
+def restart(node: Served, code: Path) -> None:
+    node.stop()
+    node.code = code
+    node.start()
+    product = f"raftcluster/{raftcluster.__version__ if code == ROOT else '0.4.0'}"
+    eventually(lambda: node.client.status()["members"][0]["product"] == product, SECONDS, f"the node is {product}")
+
+
+def test_workers_of_both_versions_call_in_every_way_across_a_downgrade_and_an_upgrade(
+    node: Served, released: Path, tmp_path: Path
+) -> None:
+    command = [sys.executable, str(PROGRAMS / "every_way.py"), str(socket_of(node))]
+    with ExitStack() as running:
+        workers = []
+        for name, code in (("released", released), ("present", ROOT)):
+            workers.append(Child(name, command, tmp_path / f"{name}.log", env=environment(code), pipes=True))
+            running.callback(workers[-1].kill)
+
+        def call_in_every_way(step: str) -> None:
+            for worker in workers:
+                word = f"{worker.name}-{step}"
+                worker.tell(word)
+                assert worker.line(SECONDS) == word
+
+        call_in_every_way("first")
+        restart(node, released)
+        call_in_every_way("downgraded")
+        restart(node, ROOT)
+        call_in_every_way("upgraded")
+
+
+def test_200_threads_leave_room_for_others_at_a_released_node_and_go_on_when_it_changes(
+    node: Served, released: Path
+) -> None:
+    """A node of release 0.4 takes only 128 connections."""
+    restart(node, released)
+    with (
+        closing(Gateway(node, processes=1, threads=200)) as present,
+        closing(Gateway(node, processes=2, threads=20, code=released)) as former,
+    ):
+
+        def check_all_at_once() -> None:
+            node.pause()
+            present.wait_until_all_wait()
+            node.resume()
+            wait_for_checks(present, former)
+            present.assert_remembered_by(node)  # This needs room for a further worker.
+
+        check_all_at_once()
+        for code in (ROOT, released):
+            restart(node, code)
+            check_all_at_once()
+    for gateway in (present, former):
+        assert gateway.outcomes().keys() == {DEFERRED}, gateway.outcomes()
+    former.assert_remembered_by(node)
