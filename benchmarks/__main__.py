@@ -61,8 +61,8 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    if options.write and (options.cases or options.seconds or os.geteuid() != 0):
-        parser.error("--write publishes a whole run: run it as root, and without cases or --seconds")
+    if options.write and (options.cases not in ([], [cases.WORKERS]) or options.seconds or os.geteuid() != 0):
+        parser.error("--write publishes a whole run, or the group workers: run it as root, and without --seconds")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
@@ -138,10 +138,11 @@ def main() -> None:
     if options.write:
         if objections := report.objections(results):
             sys.exit(f"The page was not written: {'; '.join(objections)}.")
-        from benchmarks import plot  # Matplotlib takes seconds to load.
-
         report.write(results)
-        plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
+        if not report.has_only_workers(results):
+            from benchmarks import plot  # Matplotlib takes seconds to load.
+
+            plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from benchmarks.peers.ours import AgedEmbedded, AgedServed, Embedded, Failover, 
 from benchmarks.peers.postgres import Postgres
 from benchmarks.peers.postgrey import Postgrey
 from benchmarks.peers.redis import Redis
+from benchmarks.peers.workers import RedisPy, Workers
 from benchmarks.rounds import Case, Layout
 
 BASE: Final = "base-"
@@ -32,12 +33,15 @@ MAJORITY: Final = "2 of 3 disks"
 ONE_DISK: Final = "1 of 3 disks"
 NO_DISK: Final = "no disk"
 
+WORKERS: Final = "workers"
+"""This group has a table of its own on the page, and so can be published alone."""
 HEADINGS: Final = {
     "postfix": "Checks over Postfix's protocol",
     "batches": "Checks in lists, inside a program",
     "stores": "Single checks, beside shared stores",
     "objects": "Replicated objects",
     "conditions": "Other loads, a fault, and the disk",
+    WORKERS: "Worker processes, beside redis-py",
 }
 """These groups of cases are published, each under its heading."""
 _WITH_TWIN: Final = ("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads")
@@ -55,6 +59,7 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
         "stores": _stores(),
         "objects": _objects(),
         "conditions": _conditions(),
+        WORKERS: _workers(),
         "unpublished": _unpublished(baseline),
     }
 
@@ -165,6 +170,25 @@ def _conditions() -> list[Case]:
     ]
 
 
+def _workers() -> list[Case]:
+    def checks(suffix: str, shape: str, threads: int) -> list[Case]:
+        ours = partial(Workers, call="check", threads=threads)
+        theirs = partial(RedisPy, call="check", threads=threads)
+        return [
+            _short(f"worker-{suffix}", f"`greylist.check`, {shape}", 48, ours),
+            _short(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs, stored=ONE_DISK),
+        ]
+
+    return [
+        *checks("check", "48 processes", threads=1),
+        *checks("threads", "3 processes of 16 threads", threads=16),
+        _short("worker-get", "`config.get`, 48 processes", 48, partial(Workers, call="get", threads=1), stored=""),
+        _short(
+            "redis-py-get", "redis-py's `get`, 48 processes", 48, partial(RedisPy, call="get", threads=1), stored=""
+        ),
+    ]
+
+
 def _unpublished(baseline: Path | None) -> list[Case]:
     """Return the cases that only serve to compare a change with the checkout before it."""
     ours = {case.name: case for case in (*_postfix(), *_batches(), *_objects(), *_conditions())}
@@ -205,6 +229,9 @@ RATIOS: Final = (
     Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
     Ratio("many", "hashicorp", reach=0.65, aim=1),
     Ratio("writes", "", reach=3, aim=1, figure="daily_gb"),
+    Ratio("worker-check", "redis-py-check", reach=0.9, aim=1.5),
+    Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
+    Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
     # The others have no target.
     Ratio("serve-1m", "serve"),
     Ratio("serve-1m", "postgrey-1m"),

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from random import Random
 from string import ascii_lowercase
@@ -76,13 +77,13 @@ def sender_word(name: str) -> str:
 
 
 class Stream:
-    """The endless mail of one caller."""
+    """The endless mail of one caller. If there are many `callers`, each takes its own share of the origins."""
 
-    def __init__(self, file: Path, word: str) -> None:
+    def __init__(self, file: Path, word: str, caller: int = 0, callers: int = 1) -> None:
         self._origins: list[tuple[str, str | None, str, str, str]] = []
         self._backs = array("d")
         with file.open() as lines:
-            for client, name, domain, recipient, back in map(str.split, lines):
+            for client, name, domain, recipient, back in map(str.split, islice(lines, caller, None, callers)):
                 helo = intern(name)
                 self._origins.append(
                     (client, None if name == "unknown" else helo, helo, intern(domain), intern(recipient))

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from benchmarks import cases
-from benchmarks.cases import BASE, HEADINGS, RATIOS, Ratio
+from benchmarks.cases import BASE, HEADINGS, RATIOS, WORKERS, Ratio
 from benchmarks.load import Sample
 from benchmarks.results import ROOT, Results, Row
 
@@ -16,6 +17,8 @@ PAGE: Final = Path("docs/background/performance.md")
 PLOT: Final = "plots/throughput.png"
 SAMPLES: Final = Path("benchmarks/samples.json")
 BEGIN: Final = "<!-- `./run bench --write` replaces what follows. -->\n"
+WORKERS_SAMPLES: Final = Path("benchmarks/worker_samples.json")
+WORKERS_BEGIN: Final = "<!-- `./run bench workers --write` replaces what follows. -->\n"
 END: Final = "<!-- End of the measured part. -->\n"
 STALLED_FACTOR: Final = 3
 """A round that is this much slower than another has stalled. A machine does not drift as far."""
@@ -151,10 +154,24 @@ def table(results: Results) -> str:
     return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
 
 
+def _split(results: Results) -> tuple[Results, Results]:
+    """Return the part of a run for the page's main table, and the part for its table of workers."""
+    names = {case.name for case in cases.groups()[WORKERS]}
+    main = {name: row for name, row in results.rows.items() if name not in names}
+    workers = {name: row for name, row in results.rows.items() if name in names}
+    return replace(results, rows=main), replace(results, rows=workers)
+
+
+def has_only_workers(results: Results) -> bool:
+    """Return True if the run has no row for the page's main table."""
+    return not _split(results)[0].rows
+
+
 def objections(results: Results) -> list[str]:
     """Return the reasons for which a run must not be published."""
     rows = results.rows
-    published = [case for group in HEADINGS for case in cases.groups()[group]]
+    groups = [WORKERS] if has_only_workers(results) else list(HEADINGS)
+    published = [case for group in groups for case in cases.groups()[group]]
     found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
     if missing := [case.name for case in published if case.name not in rows]:
         found.append(f"the run lacks {', '.join(missing)}")
@@ -167,9 +184,16 @@ def objections(results: Results) -> list[str]:
 
 
 def write(results: Results, root: Path = ROOT) -> None:
-    """Publish a run in the checkout `root`: its samples and its table."""
-    results.save(root / SAMPLES)
-    page = root / PAGE
-    text = page.read_text()
-    measured = f"\n{table(results)}\n\n![The rates of the table's first four groups, as bars]({PLOT})\n\n"
-    page.write_text(text[: text.index(BEGIN)] + BEGIN + measured + text[text.index(END) :])
+    """Publish a run in the checkout `root`: its samples and its tables."""
+    main, workers = _split(results)
+    workers.save(root / WORKERS_SAMPLES)
+    _replace_part(root / PAGE, WORKERS_BEGIN, table(workers))
+    if main.rows:
+        results.save(root / SAMPLES)
+        picture = f"![The rates of the table's first four groups, as bars]({PLOT})"
+        _replace_part(root / PAGE, BEGIN, f"{table(main)}\n\n{picture}")
+
+
+def _replace_part(page: Path, begin: str, measured: str) -> None:
+    before, after = page.read_text().split(begin)
+    page.write_text(f"{before}{begin}\n{measured}\n\n{after[after.index(END) :]}")

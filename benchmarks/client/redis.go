@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"crypto/tls"
+	_ "embed"
 	"errors"
 	"fmt"
 	"io"
@@ -13,22 +14,9 @@ import (
 )
 
 // greylist reads a triplet's record, decides and writes it, atomically: a new triplet is deferred, one that waited passes.
-const greylist = `
-local now = tonumber(ARGV[1])
-local known = redis.call('HMGET', KEYS[1], 'first', 'passed')
-if not known[1] then
-  redis.call('HSET', KEYS[1], 'first', now, 'last', now, 'passed', 0)
-  redis.call('EXPIRE', KEYS[1], 172800)
-  return 0
-end
-if known[2] == '1' or now - tonumber(known[1]) >= tonumber(ARGV[2]) then
-  redis.call('HSET', KEYS[1], 'last', now, 'passed', 1)
-  redis.call('EXPIRE', KEYS[1], 3024000)
-  return 1
-end
-redis.call('HSET', KEYS[1], 'last', now)
-return 0
-`
+//
+//go:embed greylist.lua
+var greylist string
 
 // redis has a connection to the primary of its own, and so a request in flight. One request: a script call a key, one after
 // the other without waiting, then WAIT until one replica has them all.

@@ -61,7 +61,8 @@ def _start_relay(servers: Servers, targets: list[str], delay_ms: float) -> list[
     return addresses
 
 
-def _complete(sample: Sample, directory: Path, extension: str) -> Sample:
+def complete(sample: Sample, directory: Path, extension: str) -> Sample:
+    """Add the size of the tables to a sample, and a warning unless the C extension was in use."""
     sample.table_bytes = allocated_bytes(directory / NAMES[0] / "tables")
     sample.warning = "" if extension == IN_USE else f"the extension is {extension}"
     return sample
@@ -138,9 +139,13 @@ class Served(Servers):
         self._wait_until_ready()
         self._client(NAMES[0]).greylist.configure(caller.SETTINGS)
 
+    def _options(self, name: str) -> list[str]:
+        """Return the further options of this node's `serve`."""
+        return ["--nameserver", self._name_server_address]
+
     def _serve(self, name: str, policy: str) -> None:
         program = Path(self._python or sys.executable).with_name("raftcluster")
-        options = ["--policy", f"inet:{policy}", "--nameserver", self._name_server_address]
+        options = ["--policy", f"inet:{policy}", *self._options(name)]
         environment = _environment(extension=self._has_extension)
         self.spawn(name, [program, "-C", self.directory / name, "serve", *options], env=environment)
 
@@ -179,7 +184,7 @@ class Served(Servers):
         sample = client.measure(
             window, "policy", self.policy_addresses, self, "-rate", str(self._rate), "-seed", str(window.seed)
         )
-        return _complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
+        return complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
 
 
 class AgedServed(Served):
@@ -258,7 +263,7 @@ class Embedded(Nodes):
             self.spawn(name, self._command, env=environment, pipes=True)
 
     def measure(self, window: Window) -> Sample:
-        return _complete(super().measure(window), self.directory, self._extension if self._has_extension else IN_USE)
+        return complete(super().measure(window), self.directory, self._extension if self._has_extension else IN_USE)
 
 
 class AgedEmbedded(Embedded):

@@ -158,13 +158,31 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     report.write(whole_run(), tmp_path)
     page = (tmp_path / report.PAGE).read_text()
     assert page.startswith(before[: before.index(report.BEGIN)])
-    assert page.endswith(before[before.index(report.END) :])
+    assert before[before.index(report.END) : before.index(report.WORKERS_BEGIN)] in page
+    assert page.endswith(before[before.rindex(report.END) :])
+    assert page.count("(`worker-check`)") == 1
     assert "| 1.00 (1.00-1.00) of `serve` |" in page
     assert "release 0.2" not in page
     assert "| a pause of 1.50 (1.00-2.00) s |" in page
     assert "each of 1,000 triplets took 500 bytes" in page
     assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in report.targets(whole_run())
     assert Results.load(tmp_path / report.SAMPLES) == whole_run()
+
+
+def test_a_run_of_the_workers_alone_replaces_only_their_table(tmp_path: Path) -> None:
+    (tmp_path / report.PAGE).parent.mkdir(parents=True)
+    (tmp_path / "benchmarks").mkdir()
+    before = (ROOT / report.PAGE).read_text()
+    (tmp_path / report.PAGE).write_text(before)
+    results = whole_run()
+    results.rows = {case.name: results.rows[case.name] for case in groups()["workers"]}
+    assert report.objections(results) == []
+    report.write(results, tmp_path)
+    page = (tmp_path / report.PAGE).read_text()
+    assert page.startswith(before[: before.index(report.WORKERS_BEGIN)])
+    assert "| 1.00 (1.00-1.00) of `redis-py-get` |" in page
+    assert Results.load(tmp_path / report.WORKERS_SAMPLES) == results
+    assert not (tmp_path / report.SAMPLES).exists()
 
 
 def test_quantiles_are_the_latency_that_so_many_had_at_most() -> None:
