@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
@@ -23,6 +23,12 @@ from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Una
 from raftcluster.internal import limits
 
 log = logging.getLogger("raftcluster.workers")
+
+LATE_ANSWER_SECONDS: Final = 0.02
+"""A call waits this much beyond its deadline, so that even one with no time left gets the node's own answer."""
+GREETING_SECONDS: Final = 0.25
+"""A node that has accepted a socket gets at least this long to greet it, however small the caller's patience is."""
+_BEFORE_REPEATING: Final = "look at `raftcluster status` before you repeat it"
 
 Answer = tuple[int, Value]
 """The kind and the value of an answer. The value of an ERROR is the exception."""
@@ -50,7 +56,18 @@ class OutgoingCall(NamedTuple):
 class PendingCall:
     """A call that has begun. Its times are those of the monotonic clock."""
 
-    __slots__ = ("answer", "deadline", "is_sent", "items", "number", "on_answer", "outgoing", "packed", "since")
+    __slots__ = (
+        "answer",
+        "deadline",
+        "is_repeated",
+        "is_sent",
+        "items",
+        "number",
+        "on_answer",
+        "outgoing",
+        "packed",
+        "since",
+    )
 
     def __init__(self, number: int, outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None) -> None:
         """Raises `FrameError` if the arguments cannot be sent."""
@@ -61,31 +78,46 @@ class PendingCall:
         self.outgoing = outgoing
         self.on_answer = on_answer
         self.since = now
-        self.deadline = now + seconds
+        self.deadline = now + max(seconds, 0.0) + LATE_ANSWER_SECONDS
         self.is_sent = False
+        self.is_repeated = False
+        """True once it was sent on a socket that has been lost."""
         self.answer: Answer | None = None
         self.items: list[Value] | None = None
         """If the caller sets a list here, the items of a stream are collected in it, and become one VALUE."""
+
+    def deliver(self, kind: int, value: Value) -> None:
+        """Give the caller an answer."""
+        if self.is_repeated and isinstance(value, Unavailable) and self.outgoing.call.draws_id:
+            # Only the repetition is known not to be applied. The first attempt may have been.
+            value = Disconnected(value.message, subject=value.subject, remedy=_BEFORE_REPEATING)
+        if self.answer is None:
+            self.answer = (kind, value)
+        if self.on_answer is not None:
+            try:
+                self.on_answer(kind, value)
+            except BaseException:  # It may even raise `CancelledError`, and other callers need this thread, too.
+                log.exception("a caller's callback failed")
 
 
 class Conversation:
     """The pending calls of one thread, which it sends on one socket at a time. Only that thread may use it."""
 
-    __slots__ = ("_down_since", "_is_accepted", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
+    __slots__ = ("_down_since", "_least_patience", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
 
     def __init__(self, node: KnownNode) -> None:
         self.pending: dict[int, PendingCall] = {}
         self.out: list[bytes] = []
         """These messages are to be written next."""
         self.is_clean = True
-        """False once a call was given up to which the node may still answer."""
+        """False once a stream was given up, which goes on at the node until its socket is closed."""
         self._node = node
         self._unsent: list[PendingCall] = []
         """These calls have their messages in `out`."""
         self._minor: int | None = None
         """The release that has greeted the present socket, or None if there is no such socket."""
-        self._is_accepted = False
-        """True while a node that is known to run has a socket, which it may be too busy to greet."""
+        self._least_patience = 0.0
+        """Every call has this much patience. It is infinite while there is a socket to a node that has answered."""
         self._down_since = -math.inf
 
     # ---- What the callers do
@@ -113,7 +145,7 @@ class Conversation:
     def on_socket(self, minor: int | None) -> None:
         """Note that there is a socket. Once a node has greeted it with its release `minor`, the calls are sent."""
         self._minor = minor
-        self._is_accepted = self._node.about is not None
+        self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
         if minor is not None:
             for pending in list(self.pending.values()):
                 self._queue(pending, minor)
@@ -133,9 +165,9 @@ class Conversation:
         if kind != ITEM:
             del self.pending[number]
             if kind == END and pending.items is not None:
-                _deliver(pending, VALUE, pending.items)
+                pending.deliver(VALUE, pending.items)
             else:
-                _deliver(pending, kind, value)
+                pending.deliver(kind, value)
             return
         pending.deadline = now + pending.outgoing.seconds
         if pending.items is not None:
@@ -146,14 +178,14 @@ class Conversation:
         if pending.on_answer is None:  # A stream was asked for as a call, which gets only the first item.
             del self.pending[number]
             self.is_clean = False
-        _deliver(pending, kind, value)
+        pending.deliver(kind, value)
 
-    def on_no_socket(self, now: float) -> None:
+    def on_no_socket(self, now: float, *, is_refused: bool = False) -> None:
         """Note that the socket is lost, or that none could be made. The calls that cannot be repeated fail."""
-        if self._minor is not None:
+        if self._minor is not None or (self._least_patience == math.inf and not is_refused):
             self._down_since = now
         self._minor = None
-        self._is_accepted = False
+        self._least_patience = 0.0
         self._unsent.clear()
         self.out.clear()
         for pending in list(self.pending.values()):
@@ -162,17 +194,20 @@ class Conversation:
                 pending.is_sent = False
             if not self._node.is_worker or (pending.is_sent and (call.is_stream or not call.repeatable)):
                 self._give_up(pending, self._error(pending, "the node has disconnected"))
+            else:
+                pending.is_repeated = pending.is_sent
 
     # ---- What time does
 
     def expire(self, now: float) -> float:
         """Fail the calls that are overdue, and return the seconds until the next one may be."""
         next_end = math.inf
-        is_down = self._minor is None and not self._is_accepted
+        is_down = self._least_patience < math.inf
         for pending in list(self.pending.values()):
             end = pending.deadline
             if is_down:
-                end = min(end, max(pending.since, self._down_since) + pending.outgoing.patience)
+                patience = max(pending.outgoing.patience, self._least_patience)
+                end = min(end, max(pending.since, self._down_since) + patience)
             if now >= pending.deadline:
                 self._give_up(pending, self._time_out(pending))
             elif now >= end:
@@ -200,9 +235,9 @@ class Conversation:
 
     def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:
         del self.pending[pending.number]
-        if pending.is_sent:
+        if pending.is_sent and pending.outgoing.call.is_stream:
             self.is_clean = False
-        _deliver(pending, ERROR, error)
+        pending.deliver(ERROR, error)
 
     def _time_out(self, pending: PendingCall) -> RaftclusterError:
         """Return the error for a call whose deadline has passed. Unlike `Disconnected`, it ends a stream for good."""
@@ -215,20 +250,9 @@ class Conversation:
         """Return the error for a call that has got no answer."""
         node = self._node
         call = pending.outgoing.call
-        if not pending.is_sent and self._minor is None and not self._is_accepted and not node.is_closed:
+        if not pending.is_sent and self._least_patience < math.inf and not node.is_closed:
             return node.unreachable_error()
         is_read = pending.items is not None or (call.is_read_only and not call.is_stream)
         if not pending.is_sent or (is_read and node.is_worker):
             return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="ask again")
-        remedy = "look at `raftcluster status` before you repeat it"
-        return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=remedy)
-
-
-def _deliver(pending: PendingCall, kind: int, value: Value) -> None:
-    if pending.answer is None:
-        pending.answer = (kind, value)
-    if pending.on_answer is not None:
-        try:
-            pending.on_answer(kind, value)
-        except Exception:  # Other callers need this socket, too.
-            log.exception("a caller's callback failed")
+        return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=_BEFORE_REPEATING)

@@ -20,7 +20,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from raftcluster.calls.conversation import Answer, OnAnswer, OutgoingCall, PendingCall
+from raftcluster.calls.conversation import GREETING_SECONDS, Answer, OnAnswer, OutgoingCall, PendingCall
 from raftcluster.calls.known_node import KnownNode
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import MINOR
@@ -34,8 +34,6 @@ from raftcluster.internal.waiting.flags import Flag
 
 GRACE_SECONDS: Final = 1.0
 """A caller gives up this long after its deadline if the shared socket's thread is held up, as by a callback."""
-GREETING_SECONDS: Final = 0.25
-"""A caller that can do without the node's present facts waits this long for them."""
 
 
 class NodeConnection:
@@ -130,11 +128,14 @@ class NodeConnection:
 
     def _run_shared(self, calls: Sequence[PendingCall]) -> None:
         """Give the calls to the shared socket, and wait. One that its thread has not even timed out has no answer."""
-        self.check_room(len(calls))
         answered = Flag()
         for pending in calls:
             pending.on_answer = lambda kind, value: answered.set()
-            self._shared.put(pending)
+            try:
+                self.check_room(1)
+                self._shared.put(pending)
+            except Unavailable as error:
+                pending.deliver(ERROR, error)
         for pending in calls:
             while True:
                 answered.clear()
@@ -200,7 +201,7 @@ class NodeConnection:
         pauses = retry_pauses()
         while node.about is None and not node.is_closed:
             refuse_waiting()
-            self._pool.read_facts(end - time.monotonic())
+            self._pool.read_facts(max(end - time.monotonic(), GREETING_SECONDS))
             if time.monotonic() >= end:
                 break
             node.has_facts.wait(min(next(pauses), end - time.monotonic()))
@@ -209,7 +210,7 @@ class NodeConnection:
     async def await_about(self, seconds: float) -> dict[str, Value]:
         """Do as `wait_about` does, from asyncio. Afterwards `wait_about` does not block."""
         self._shared.start()
-        end = time.monotonic() + seconds
+        end = time.monotonic() + max(seconds, GREETING_SECONDS)
         while self._node.about is None and time.monotonic() < end:
             await asyncio.sleep(FIRST_RETRY_SECONDS)
         return self._known_about()

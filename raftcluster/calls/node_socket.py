@@ -47,6 +47,11 @@ class NodeSocket:
         socket = _connect(node)
         return None if socket is None else cls(node, socket)
 
+    @property
+    def has_unwritten(self) -> bool:
+        """True if the node has not taken all that was to be written."""
+        return bool(self._unwritten)
+
     def write(self, conversation: Conversation) -> None:
         """Write as much as fits. If the node has gone, `read` finds that, and the new calls count as not sent."""
         if conversation.out:
@@ -72,7 +77,7 @@ class NodeSocket:
         if data is not None and self._take(data, conversation):
             return True
         self.socket.close()
-        conversation.on_no_socket(time.monotonic())
+        conversation.on_no_socket(time.monotonic(), is_refused=data is not None)
         return False
 
     def _take(self, data: bytes, conversation: Conversation) -> bool:

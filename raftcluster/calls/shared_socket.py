@@ -45,6 +45,7 @@ class SharedSocket:
         self._pool = pool
         self._process = os.getpid()
         self._queue: deque[PendingCall | Callable[[], None]] = deque()
+        self._supervised = SupervisedPart("raftcluster-worker")
         self._bell = Doorbell(self._wake)
         self._threads: list[threading.Thread] = []
         """Several callers may start a thread at the same time. All but the first in this list end at once."""
@@ -80,7 +81,7 @@ class SharedSocket:
                 "Python is exiting, and runs no threads", subject="thread", remedy="use a call that waits"
             )
         if not self.has_started:
-            thread: threading.Thread = SupervisedPart("raftcluster-worker").new_thread(lambda: self._run(thread))
+            thread: threading.Thread = self._supervised.new_thread(lambda: self._run(thread))
             try:
                 thread.start()
             except RuntimeError as error:
@@ -130,7 +131,10 @@ class SharedSocket:
         while not self._node.is_closed:
             if os.getpid() != self._process:  # A greenlet lives on in a fork, but its calls belong to the parent.
                 return
-            self._turn()
+            try:
+                self._turn()
+            except Exception as error:  # noqa: BLE001 - It is logged. Without this thread, no call would even time out.
+                time.sleep(min(self._supervised.note_defect(error), MAX_SLEEP_SECONDS))
         self._take_queue()
         self._conversation.fail_all("the worker's connection was closed")
         self._wake_loops()

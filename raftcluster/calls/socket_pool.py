@@ -1,7 +1,8 @@
 """The way of the calls that wait: each runs on its caller's thread, over a socket that it has to itself.
 
 A call takes an idle socket or makes one, and puts it back at its end. It holds no lock, so a signal's handler or a
-destructor that interrupts it simply takes another socket. A socket whose call did not end cleanly is closed.
+destructor that interrupts it simply takes another socket. The socket of a call that an exception has ended is closed.
+One whose call has only timed out is kept, because a late answer is known by its number.
 
 A process may be unable to make more sockets, because it has given up its rights or because a limit is reached. Its
 threads then take turns with the sockets that it has.
@@ -9,6 +10,7 @@ threads then take turns with the sockets that it has.
 
 from __future__ import annotations
 
+import resource
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -22,6 +24,8 @@ from raftcluster.internal.waiting.flags import Flag
 FIRST_RETRY_SECONDS: Final = 0.02
 """This is the pause after a failed attempt to connect. It doubles with each further one."""
 LONGEST_RETRY_SECONDS: Final = 0.5
+KEPT_SOCKETS: Final = 16
+"""A pool may always have this many sockets. It closes further ones as the calls that needed them end."""
 
 
 def retry_pauses() -> Iterator[float]:
@@ -112,10 +116,13 @@ class SocketPool:
                 elif self._line[:1] == [turn] and (socket := self.take_idle()):
                     self._leave_line(turn)
                     self._converse(socket, conversation)
-                elif socket := NodeSocket.connect(self._node):
-                    self._converse(socket, conversation, turn)
-                else:
+                elif (socket := NodeSocket.connect(self._node)) is None:
                     conversation.on_no_socket(time.monotonic())
+                elif self._is_too_many(socket):
+                    socket.socket.close()
+                    conversation.on_socket(None)  # The node runs, so the calls may wait until their deadline.
+                else:
+                    self._converse(socket, conversation, turn)
                 seconds_left = conversation.expire(time.monotonic())
                 if not conversation.pending or has_other_way():
                     return
@@ -125,6 +132,13 @@ class SocketPool:
                 turn.wait(min(pause, seconds_left))
         finally:
             self._leave_line(turn)
+
+    def _is_too_many(self, socket: NodeSocket) -> bool:
+        """Return True if a new socket has one of the upper half of the descriptors, which is left to the program."""
+        open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if socket.socket.fileno() < open_files // 2:
+            return False
+        return sum(busy is not None for busy in self._busy.copy().values()) >= KEPT_SOCKETS
 
     def _converse(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
         """Use the socket until the calls have ended or it is lost. The caller keeps its `turn` until it is greeted."""
@@ -141,7 +155,7 @@ class SocketPool:
                     socket.wait(seconds_left)
                     if not socket.read(conversation):
                         return
-            is_reusable = conversation.is_clean and not conversation.pending
+            is_reusable = conversation.is_clean and not conversation.pending and not socket.has_unwritten
         finally:
             self._busy[conversation] = None
             if is_reusable:
@@ -162,6 +176,8 @@ class SocketPool:
     def _put_back(self, socket: NodeSocket) -> None:
         if self._node.takes_few_sockets:
             self.close_idle()
+        while len(self._idle) >= max(KEPT_SOCKETS, len(self._busy)) and (surplus := self.take_idle()):
+            surplus.socket.close()
         self._idle.append(socket)
         if self._node.is_closed:  # `close` may have come before the socket.
             self.close_idle()

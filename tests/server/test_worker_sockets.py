@@ -9,10 +9,12 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
+from types import SimpleNamespace
 
 import pytest
 
-from raftcluster import Client, Mail, NotRunning, Worker, WorkerServer
+from raftcluster import Client, Mail, NotRunning, OutcomeUnknown, Unavailable, Worker, WorkerServer
+from raftcluster.calls import socket_pool
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.quiet_log import QuietLog
@@ -87,10 +89,60 @@ def test_a_command_of_an_administrator_needs_no_thread(node, tmp_path, monkeypat
     server.close()
 
 
-def test_200_threads_share_a_worker_without_a_thread_of_ours(worker):
+def test_200_threads_share_a_worker_without_a_thread_of_ours(server, worker):
     before = worker_threads()
     check_in_threads(worker, 200)
     assert worker_threads() <= before
+    worker.config.keys()
+    eventually(lambda: server.stats()["connections"] <= socket_pool.KEPT_SOCKETS)
+
+
+def test_threads_leave_descriptors_to_the_program(node, worker, monkeypatch):
+    monkeypatch.setattr(socket_pool, "resource", SimpleNamespace(getrlimit=lambda _: (2, 2), RLIMIT_NOFILE=None))
+    monkeypatch.setattr(socket_pool, "KEPT_SOCKETS", 1)
+    held = SimpleQueue()
+    expected = node.greylist.check(**MAIL)
+    node.greylist.submit = lambda on_verdict, **_: held.put(on_verdict)
+    with ThreadPoolExecutor(2) as pool:
+        first = pool.submit(worker.greylist.check, **MAIL)
+        on_verdict = held.get(timeout=60)
+        second = pool.submit(worker.config.keys)
+        eventually(lambda: worker.connection()._pool._line, what="the second thread waits for the first one's socket")
+        on_verdict(expected, None)
+        assert [first.result(60), second.result(60)] == [expected, []]
+
+
+def test_a_worker_without_patience_reaches_a_node_that_runs(server, monkeypatch):
+    monkeypatch.setattr("raftcluster.calls.conversation.GREETING_SECONDS", 60.0)
+    with Worker(server.path, patience=0) as worker:
+        assert worker.config.keys() == []
+    with Worker(server.path, patience=0) as worker:
+        assert asyncio.run(worker.config.akeys()) == []
+
+
+def test_a_callback_that_is_cancelled_does_not_end_the_thread(worker):
+    def cancelled(verdict, error):
+        raise asyncio.CancelledError
+
+    worker.greylist.submit(cancelled, **MAIL)
+    for _ in range(2):
+        assert asyncio.run(asyncio.wait_for(worker.config.akeys(), 60)) == []
+
+
+def test_a_repeated_change_is_not_reported_as_not_applied(node, server, worker):
+    propose = node.host.propose
+
+    def apply_and_crash(*arguments, **more):
+        result = propose(*arguments, **more)
+        node.host.failure = Unavailable("no leader", subject="cluster")
+        (connection,) = server._connections
+        server._loop.call_soon_threadsafe(connection.close)
+        eventually(lambda: connection not in server._connections)
+        return result
+
+    node.host.propose = apply_and_crash
+    with pytest.raises(OutcomeUnknown, match="no leader"):
+        worker.config.set("a", 1)
 
 
 def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
@@ -108,10 +160,14 @@ def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
     assert clients == ["192.0.2.1", "192.0.2.2"] * 100
 
 
-def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(server, worker):
+def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(node, server, worker, monkeypatch):
     """So it is after `chroot`, or after the process has given up its rights."""
     worker.about()
     os.unlink(server.path)
+    with monkeypatch.context() as hanging:
+        hanging.setattr(node.greylist, "submit", lambda *_, **__: None)
+        assert worker.greylist.check(**MAIL, deadline=0.05).degraded
+        eventually(lambda: server.stats().get("checks"))
     check_in_threads(worker, 20)
     assert not asyncio.run(worker.greylist.acheck(**MAIL)).degraded
     check_in_threads(worker, 20)

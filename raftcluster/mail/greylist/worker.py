@@ -16,7 +16,7 @@ from typing import Final
 
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.protocol import ERROR, VALUE
+from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
@@ -167,10 +167,7 @@ class WorkerGreylist(RemoteGreylist):
         connection = self._client.connection()
         connection.check_may_wait()
         checks = [self._outgoing(_to_fields(mail), deadline) for mail in _valid_mails(mails, deadline)]
-        try:
-            answers = connection.wait_all(checks)
-        except Unavailable as error:
-            answers = [(ERROR, error)] * len(checks)
+        answers = connection.wait_all(checks)
         return [
             self._verdict(connection, check.arguments, *answer) for check, answer in zip(checks, answers, strict=True)
         ]
