@@ -122,7 +122,7 @@ class ClientConnection:
 
     def __init__(self, server: Server, traffic: Traffic, sock: sockets.Socket) -> None:
         self.descriptor = sock.fileno()
-        self.process, self.user, _ = sockets.peer_credentials(sock)
+        self.process, self.user, _ = sockets.peer_credentials(sock)  # These are the ids of the client's process.
         self.takes_surrogates = False
         """True once the client has sent a text with surrogates. It can then read one, too."""
         self.request_bytes = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import struct
 import threading
 from collections.abc import Iterator
@@ -267,6 +268,17 @@ def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.Monke
         more.socket.close()
     eventually(lambda: server.stats()["connections"] == 0)
     served(server)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_client_that_arrives_as_the_server_closes_leaves_no_socket_open(node: LocalNode, tmp_path: Path) -> None:
+    for _ in range(50):
+        with closing(WorkerServer(node, tmp_path / "brief.sock")) as server:
+            server.start()
+            raw = Raw(server.path)
+        with raw.socket:
+            assert raw.is_hung_up()
+    gc.collect()  # A socket that was not closed warns here.
 
 
 def test_a_user_without_access_learns_no_facts(node: LocalNode, tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from functools import wraps
 from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
 from weakref import WeakSet
 
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.request_ids import ids_within, is_drawing, request_id
@@ -409,28 +409,6 @@ class Receiver(asyncio.BufferedProtocol):
     def data_received(self, data: bytes | memoryview) -> None:
         """Handle received bytes. `data` is valid only during the call, because the buffer is reused."""
         raise NotImplementedError
-
-
-def release_in_forks(connection: asyncio.BaseTransport | asyncio.Server) -> None:
-    """Have forked processes release a connection or a listening socket, as the module `forks` describes."""
-    found = connection.sockets if isinstance(connection, asyncio.Server) else [connection.get_extra_info("socket")]
-    for sock in found:
-        if sock is not None:  # Some transports have no socket.
-            forks.release(sock.fileno())
-
-
-async def stop_listening(server: asyncio.Server) -> None:
-    """Close `server`, but not its connections.
-
-    Connections that are being accepted are established first. Otherwise asyncio would leak their sockets, in CPython's
-    `_accept_connection2`.
-    """
-    loop = asyncio.get_running_loop()
-    for listener in server.sockets:
-        loop.remove_reader(listener)
-    for _ in range(3):  # asyncio needs a turn each to make the transport, call the protocol and start its task.
-        await asyncio.sleep(0)
-    server.close()
 
 
 async def _cancel_others() -> None:

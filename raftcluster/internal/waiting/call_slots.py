@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 from raftcluster.errors import OutcomeUnknown, Unavailable
 
 CALLS_AT_ONCE: Final = 24
-"""A loop has this many calls of each kind under way. A node takes 64 calls of one worker that need a thread."""
+"""A loop has this many calls of each kind under way. A node of release 0.4 takes only 64 calls of one worker."""
 
 
 class SlotQueue:
