@@ -391,26 +391,6 @@ class Answers(Mailbox):
             self.loop.call_later(self.STEP_SECONDS, self._watch)
 
 
-class Receiver(asyncio.BufferedProtocol):
-    """An asyncio protocol that reads into a buffer of its own.
-
-    For an ordinary protocol asyncio allocates 256 KiB at each read, which the C library maps and unmaps each time.
-    """
-
-    def __init__(self) -> None:
-        self._received = memoryview(bytearray(32_768))
-
-    def get_buffer(self, sizehint: int) -> memoryview:
-        return self._received
-
-    def buffer_updated(self, nbytes: int) -> None:
-        self.data_received(self._received[:nbytes])
-
-    def data_received(self, data: bytes | memoryview) -> None:
-        """Handle received bytes. `data` is valid only during the call, because the buffer is reused."""
-        raise NotImplementedError
-
-
 async def _cancel_others() -> None:
     others = asyncio.all_tasks() - {asyncio.current_task()}
     for task in others:

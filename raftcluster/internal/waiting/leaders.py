@@ -44,7 +44,7 @@ class Leaders(Followers):
         """Do as `watch` does, at no cost while the leader stays. A node that has failed has no leader."""
         with self._relay_lock:
             if self._relay is None:
-                self._relay = self.add(LeaderCallback(self.watch, self._on_leader))
+                self._relay = self.add(LeaderCallback(self.watch, self._on_leader, name="leader-relay"))
         return self._relay_followers.add(AsyncIteration(_Cursor(lambda: self._relayed, None)))
 
     def close(self) -> None:
@@ -95,11 +95,13 @@ class _Cursor:
 class LeaderCallback(Background, Closing):
     """The result of `on_leader`. To end the calls, close it or leave its `with`. Thread: any."""
 
-    def __init__(self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object]) -> None:
+    def __init__(
+        self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object], *, name: str = "leader"
+    ) -> None:
         if not callable(callback):
             raise invalid("callback", callback, "give a function that takes the leader's name")
         check_not_async("callback", callback)
-        super().__init__("leader", close_seconds=limits.CALL_SECONDS)
+        super().__init__(name, close_seconds=limits.CALL_SECONDS)
         self._watch, self._callback = watch, callback
         self._items: Iteration[Value] | None = None
         self._passed: list[str | None] = []
