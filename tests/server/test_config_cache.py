@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster import Node, Unavailable, Worker, WorkerServer
+from raftcluster import Node, Unavailable, Worker, WorkerServer, testing
+from raftcluster.consensus.ports import Bounds
 from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -73,3 +75,25 @@ def test_only_an_unchanged_local_read_is_answered_without_the_tick_thread(node: 
             hasty.config.get("a")
         go_on.release()
     assert worker.config.get("a") is None
+
+
+def test_a_change_that_arrives_in_a_snapshot_is_seen() -> None:
+    with testing.Cluster(
+        3, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4, absent_seconds=0)
+    ) as cluster:
+        behind = (cluster.leader() + 1) % 3
+        connected = [cluster[number] for number in range(3) if number != behind]
+        worker = cluster.worker(behind)
+        cluster.partition([behind])
+        connected[0].config.set("a", 1)
+        missed = connected[0].status()["applied_index"]
+
+        def is_cut_off() -> bool:
+            connected[0].notifications.publish("info", "This entry changes no configuration.")
+            return all(each._replica.journal.first_index > missed + 5 for each in connected)
+
+        eventually(is_cut_off)
+        assert worker.config.get("a") is None
+        cluster.heal()
+        eventually(lambda: cluster[behind].config.get("a"))
+        assert worker.config.get("a") == 1
