@@ -18,7 +18,7 @@ from raftcluster.calls.call import Call
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import CANCEL, END, ERROR, ITEM, MORE, VALUE, packed_request
 from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
-from raftcluster.codec import Value, unpack
+from raftcluster.codec import SCALARS, Value, unpack
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 
@@ -72,7 +72,7 @@ class PendingCall:
     def __init__(self, number: int, outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None) -> None:
         """Raises `FrameError` if the arguments cannot be sent."""
         call, arguments, ident, seconds, _ = outgoing
-        is_plain = call.shortcut is not None and call.shortcut.is_valid(arguments)
+        is_plain = type(arguments) is list and SCALARS.issuperset(map(type, arguments))
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
         self.outgoing = outgoing
@@ -148,7 +148,8 @@ class Conversation:
         self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
         if minor is not None:
             for pending in list(self.pending.values()):
-                self._queue(pending, minor)
+                if pending.is_repeated or not pending.is_sent:  # `NodeSocket.exchange` may have sent it already.
+                    self._queue(pending, minor)
 
     def on_written(self) -> None:
         """Note that the messages in `out` may reach the node."""

@@ -18,6 +18,8 @@ from raftcluster.internal import forks
 RECEIVE_BYTES: Final = 65_536
 MAX_WAIT_SECONDS: Final = 3_600.0
 """A longer wait is made in parts, because the system's time limits are bounded."""
+_SO_COOKIE: Final = 57
+"""With this option, Linux tells a socket's unique number."""
 
 
 class GuardedSocket:
@@ -26,8 +28,14 @@ class GuardedSocket:
     def __init__(self, socket: _socket.socket) -> None:
         """`socket` is of the class that no library patches, so that it belongs to no thread and no event loop."""
         socket.setblocking(False)
-        self._inode = os.fstat(socket.fileno()).st_ino
+        self._identity = _identity(socket)
         self._socket = socket
+        self._make_poll: object = False
+        """This function has made `_poll`, which is of no use once gevent has replaced the function."""
+        if hasattr(select, "poll"):
+            self._make_poll = select.poll
+            self._poll = select.poll()
+            self._poll.register(socket.fileno(), select.POLLIN)
         forks.on_fork(self, GuardedSocket.close)
 
     @classmethod
@@ -51,7 +59,7 @@ class GuardedSocket:
     def is_open(self) -> bool:
         """Return False if the socket is closed. If the program has closed it, its number may be another file's now."""
         try:
-            if os.fstat(self._socket.fileno()).st_ino == self._inode:
+            if _identity(self._socket) == self._identity:
                 return True
         except OSError as error:
             raise_if_from_handler(error)
@@ -72,15 +80,22 @@ class GuardedSocket:
             raise_if_from_handler(error)
             return None
 
-    def receive(self) -> bytes | None:
+    def receive(self, most_bytes: int = RECEIVE_BYTES) -> bytes | None:
         """Return the bytes that have arrived, which may be none, or None if the connection has ended."""
         try:
-            return self._socket.recv(RECEIVE_BYTES) or None
+            return self._socket.recv(most_bytes) or None
         except BlockingIOError:
             return b""
         except OSError as error:
             raise_if_from_handler(error)
             return None
+
+    def wait(self, seconds: float) -> None:
+        """Do as `wait_for_sockets` does for this socket alone, at less cost."""
+        if getattr(select, "poll", None) is self._make_poll and 0 < seconds < MAX_WAIT_SECONDS:
+            self._poll.poll(seconds * 1_000)
+        else:
+            wait_for_sockets((self,), None, seconds)
 
     def interrupt(self) -> None:
         """End the connection, so that a thread that waits for it wakes."""
@@ -99,6 +114,15 @@ class GuardedSocket:
             self.close()
         except (AttributeError, TypeError):
             return
+
+
+def _identity(socket: _socket.socket) -> bytes | int:
+    """Return what tells the socket at this descriptor from all others. Raises `OSError` if there is none."""
+    try:
+        return socket.getsockopt(_socket.SOL_SOCKET, _SO_COOKIE, 8)  # Unlike `fstat`, this keeps the GIL.
+    except OSError as error:  # The descriptor is no socket, or the kernel is a sandbox's that lacks the option.
+        raise_if_from_handler(error)
+        return os.fstat(socket.fileno()).st_ino
 
 
 def raise_if_from_handler(error: OSError) -> None:

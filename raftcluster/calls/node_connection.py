@@ -21,7 +21,7 @@ from itertools import count
 from typing import Final
 
 from raftcluster.calls.conversation import GREETING_SECONDS, Answer, OnAnswer, OutgoingCall, PendingCall
-from raftcluster.calls.known_node import KnownNode
+from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import MINOR
 from raftcluster.calls.shared_socket import SharedSocket
@@ -83,7 +83,10 @@ class NodeConnection:
         pending = PendingCall(next(self._numbers), outgoing, time.monotonic())
         if is_listing:
             pending.items = []
-        self._run((pending,))
+        if self._submitted or self._node.minor < MINOR_0_5:
+            self._run((pending,))
+        elif self._pool.run_one(pending, self._shared.is_connected):
+            self._run_shared((pending,))
         return pending.answer or self._overdue(pending)
 
     def wait_all(self, outgoing: Sequence[OutgoingCall]) -> list[Answer]:
@@ -106,7 +109,7 @@ class NodeConnection:
     def check_may_wait(self) -> None:
         """Raises `Rejected` in a command or read, and in a callback, which would hold up the calls of all others."""
         refuse_waiting()
-        if self._shared.is_current_thread():
+        if self._shared.has_started and self._shared.is_current_thread():
             raise Rejected(
                 "a callback on the connection's thread must not wait", subject="thread", remedy="use another thread"
             )

@@ -5,9 +5,10 @@ from __future__ import annotations
 import errno
 import logging
 import time
+from typing import Final
 
 from raftcluster.calls import control_protocol_0_1
-from raftcluster.calls.conversation import Conversation
+from raftcluster.calls.conversation import Conversation, PendingCall
 from raftcluster.calls.guarded_socket import GuardedSocket, raise_if_from_handler, wait_for_sockets
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode, minor_of
 from raftcluster.calls.protocol import (
@@ -17,7 +18,9 @@ from raftcluster.calls.protocol import (
     VERSION,
     FrameReader,
     answer,
+    frame_of_one,
     frames,
+    lone_value,
     packed_request,
     revive,
 )
@@ -28,9 +31,12 @@ from raftcluster.internal import limits
 
 log = logging.getLogger("raftcluster.workers")
 
+USUAL_ANSWER_BYTES: Final = 448
+"""Python gives a buffer of this size at less cost than a larger one."""
+
 
 class NodeSocket:
-    """A socket to a node. One thread at a time uses it, and only `wait` blocks."""
+    """A socket to a node. One thread at a time uses it, and only `exchange` and `wait` block."""
 
     def __init__(self, node: KnownNode, socket: GuardedSocket) -> None:
         self.socket = socket
@@ -40,6 +46,8 @@ class NodeSocket:
         self._about: dict[str, Value] | None = None
         self._reader = FrameReader(limits.FRAME_BYTES)
         self._unwritten = bytearray(OPENING)
+        self._unread = b""
+        """`exchange` has received this, and left it to `read`."""
 
     @classmethod
     def connect(cls, node: KnownNode) -> NodeSocket | None:
@@ -51,6 +59,31 @@ class NodeSocket:
     def has_unwritten(self) -> bool:
         """True if the node has not taken all that was to be written."""
         return bool(self._unwritten)
+
+    def exchange(self, pending: PendingCall) -> bool:
+        """Try the usual course of a call: one write, and one read that brings its value. Return True if it went so.
+
+        Otherwise a `Conversation` must go on with the call on this socket. Doing without one saves a process that
+        makes one call at a time much of its work.
+        """
+        if self.minor != MINOR or self._unwritten or self._unread or self._reader.is_unfinished:
+            return False
+        frame = frame_of_one(pending.packed)
+        count = self.socket.send(frame)
+        if count is None:
+            return False
+        pending.is_sent = True
+        if count < len(frame):
+            self._unwritten += frame[count:]
+            return False
+        self.socket.wait(pending.deadline - time.monotonic())
+        data = self.socket.receive(USUAL_ANSWER_BYTES) or b""
+        pending.answer = lone_value(data, pending.number)
+        if pending.answer is None:
+            self._unread = data
+            return False
+        self._confirm_facts()
+        return True
 
     def write(self, conversation: Conversation) -> None:
         """Write as much as fits. If the node has gone, `read` finds that, and the new calls count as not sent."""
@@ -69,11 +102,13 @@ class NodeSocket:
 
     def wait(self, seconds: float, *others: GuardedSocket) -> None:
         """Wait until there is something to read here or on the `others`, or room for what is still to be written."""
-        wait_for_sockets((self.socket, *others), self.socket if self._unwritten else None, seconds)
+        if not self._unread:
+            wait_for_sockets((self.socket, *others), self.socket if self._unwritten else None, seconds)
 
     def read(self, conversation: Conversation) -> bool:
         """Pass on what has arrived. If the connection has ended, close the socket and return False."""
-        data = self.socket.receive()
+        data = self._unread or self.socket.receive()
+        self._unread = b""
         if data is not None and self._take(data, conversation):
             return True
         self.socket.close()
@@ -98,9 +133,7 @@ class NodeSocket:
                 return self._connect_to_0_1(conversation)
             kind, value = messages
             messages = [[number, control_protocol_0_1.KINDS.index(kind), value] for number in conversation.pending]
-        elif self._about is not None:
-            # Another socket may have brought older facts meanwhile, which it had kept while it was idle.
-            self._node.learn(self._about)
+        self._confirm_facts()
         now = time.monotonic()
         for message in messages:
             number, kind, value = answer(message)
@@ -116,6 +149,11 @@ class NodeSocket:
                 self._node.failure = Rejected(text, subject=self._node.path, remedy="restart this process")
                 return False
         return True
+
+    def _confirm_facts(self) -> None:
+        """Have this socket's facts count. Another one may have brought older ones, which it had kept while idle."""
+        if self._about is not self._node.about and self._about is not None:
+            self._node.learn(self._about)
 
     def _on_refusal(self, described: Value) -> None:
         self._node.failure = revive(described)

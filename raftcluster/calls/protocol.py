@@ -203,6 +203,17 @@ def answer(message: Value) -> tuple[int, int, Value]:
     raise FrameError("a malformed message", subject="frame")
 
 
+def lone_value(data: bytes, number: int) -> tuple[int, Value] | None:
+    """Return the kind and value if `data` is one whole frame with only the VALUE of this call, and otherwise None."""
+    if int.from_bytes(data[:LENGTH_BYTES], "big") != len(data) - LENGTH_BYTES:
+        return None
+    try:
+        ((answered, kind, value),) = codec.unpack(data[LENGTH_BYTES:])
+    except (FrameError, TypeError, ValueError):
+        return None
+    return (VALUE, value) if answered == number and kind == VALUE else None
+
+
 class _HasSurrogates(FrameError):
     """A value cannot be packed in the usual way."""
 

@@ -42,8 +42,8 @@ class SocketPool:
     def __init__(self, node: KnownNode) -> None:
         self._node = node
         self._idle: list[NodeSocket] = []
-        self._busy: dict[Conversation, NodeSocket | None] = {}
-        """This has an entry for each thread that is in `run`, with its socket."""
+        self._busy: dict[Conversation | PendingCall, NodeSocket | None] = {}
+        """This has an entry for each thread that makes a call, with its socket."""
         self._line: list[Flag] = []
         """These threads could not connect. The first of them gets the next idle socket."""
 
@@ -52,8 +52,27 @@ class SocketPool:
         """True while a call is under way."""
         return bool(self._busy)
 
-    def run(self, calls: Sequence[PendingCall], has_other_way: Callable[[], bool]) -> list[PendingCall]:
-        """Make the calls, and wait until each has its `answer`.
+    def run_one(self, pending: PendingCall, has_other_way: Callable[[], bool]) -> list[PendingCall]:
+        """Do as `run` does for a single call, at less cost if a socket is idle."""
+        if self._line or (socket := self.take_idle()) is None:
+            return self.run((pending,), has_other_way)
+        try:
+            self._busy[pending] = socket
+            is_answered = not self._node.is_closed and socket.exchange(pending)
+        except BaseException:
+            socket.socket.close()
+            raise
+        finally:
+            self._busy.pop(pending, None)
+        if not is_answered:
+            return self.run((pending,), has_other_way, socket)
+        self._put_back(socket)
+        return []
+
+    def run(
+        self, calls: Sequence[PendingCall], has_other_way: Callable[[], bool], first: NodeSocket | None = None
+    ) -> list[PendingCall]:
+        """Make the calls, and wait until each has its `answer`. They may have begun on the socket `first`.
 
         If no socket can be made and `has_other_way()` is true, return the calls that are still without one.
         """
@@ -62,6 +81,8 @@ class SocketPool:
             conversation.add(pending)
         try:
             self._busy[conversation] = None
+            if first is not None:
+                self._converse(first, conversation)
             # The sockets of a node that has restarted are all lost, so the next one is tried without a pause.
             while conversation.pending and not self._line and (socket := self.take_idle()):
                 self._converse(socket, conversation)
@@ -174,10 +195,10 @@ class SocketPool:
         return False
 
     def _put_back(self, socket: NodeSocket) -> None:
-        if self._node.takes_few_sockets:
-            self.close_idle()
-        while len(self._idle) >= max(KEPT_SOCKETS, len(self._busy)) and (surplus := self.take_idle()):
-            surplus.socket.close()
+        if self._idle:
+            kept = 1 if self._node.takes_few_sockets else max(KEPT_SOCKETS, len(self._busy))
+            while len(self._idle) >= kept and (surplus := self.take_idle()):
+                surplus.socket.close()
         self._idle.append(socket)
         if self._node.is_closed:  # `close` may have come before the socket.
             self.close_idle()
