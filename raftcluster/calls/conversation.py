@@ -18,7 +18,7 @@ from raftcluster.calls.call import Call
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import CANCEL, END, ERROR, ITEM, MORE, VALUE, packed_request
 from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
-from raftcluster.codec import SCALARS, Value, unpack
+from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 
@@ -67,21 +67,24 @@ class PendingCall:
         "outgoing",
         "packed",
         "since",
+        "unanswered",
     )
 
     def __init__(self, number: int, outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None) -> None:
         """Raises `FrameError` if the arguments cannot be sent."""
         call, arguments, ident, seconds, _ = outgoing
-        is_plain = type(arguments) is list and SCALARS.issuperset(map(type, arguments))
+        is_plain = call.shortcut is not None and type(arguments) is list  # The method of such a call has checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
         self.outgoing = outgoing
         self.on_answer = on_answer
         self.since = now
-        self.deadline = now + max(seconds, 0.0) + LATE_ANSWER_SECONDS
+        self.deadline = now + (seconds if seconds > 0 else 0.0) + LATE_ANSWER_SECONDS
         self.is_sent = False
         self.is_repeated = False
         """True once it was sent on a socket that has been lost."""
+        self.unanswered: set[int] | None = None
+        """If the caller sets a set here, the call's number is taken out of it after the answer."""
         self.answer: Answer | None = None
         self.items: list[Value] | None = None
         """If the caller sets a list here, the items of a stream are collected in it, and become one VALUE."""
@@ -98,6 +101,8 @@ class PendingCall:
                 self.on_answer(kind, value)
             except BaseException:  # It may even raise `CancelledError`, and other callers need this thread, too.
                 log.exception("a caller's callback failed")
+        if self.unanswered is not None:
+            self.unanswered.discard(self.number)
 
 
 class Conversation:
@@ -231,6 +236,8 @@ class Conversation:
         """Return the call's message for an older node. Raises `NodeTooOld` or `FrameError` if it cannot take it."""
         has_small_frames = self._node.is_worker and minor < MINOR_0_5
         frame_bytes = limits.WORKER_FRAME_BYTES if has_small_frames else limits.FRAME_BYTES
+        if pending.outgoing.call.shortcut is not None and len(pending.packed) < frame_bytes // 2:
+            return pending.packed  # These frequent calls are the same in all releases.
         number, name, arguments, ident = unpack(pending.packed, limit_bytes=len(pending.packed))
         return packed_request(number, name, for_older_node(minor, name, arguments), ident, frame_bytes, is_plain=True)
 

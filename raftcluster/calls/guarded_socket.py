@@ -9,7 +9,7 @@ from __future__ import annotations
 import _socket
 import os
 import select
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -131,21 +131,24 @@ def raise_if_from_handler(error: OSError) -> None:
         raise error
 
 
-def wait_for_sockets(readable: Sequence[GuardedSocket], writable: GuardedSocket | None, seconds: float) -> None:
+def wait_for_sockets(
+    readable: Sequence[GuardedSocket], writable: GuardedSocket | None, seconds: float
+) -> Collection[int]:
     """Wait until a socket can be read, or the one of them that is `writable` can be written, or `seconds` have passed.
 
-    The function of `select` is looked up each time, so that it lets other greenlets run once it is patched.
+    Return the descriptors that may be ready. The function of `select` is looked up each time, so that it lets other
+    greenlets run once it is patched.
     """
     seconds = min(seconds, MAX_WAIT_SECONDS)
     descriptors = [socket.fileno() for socket in readable]
     if seconds <= 0 or -1 in descriptors:
-        return
+        return descriptors
     if not hasattr(select, "poll"):  # eventlet removes it.
         select.select(descriptors, [] if writable is None else [writable.fileno()], [], seconds)
-        return
+        return descriptors
     poll = select.poll()
     for descriptor in descriptors:
         poll.register(descriptor, select.POLLIN)
     if writable is not None:
         poll.modify(writable.fileno(), select.POLLIN | select.POLLOUT)
-    poll.poll(seconds * 1_000)
+    return dict(poll.poll(seconds * 1_000))

@@ -46,6 +46,7 @@ class NodeConnection:
         self._node = KnownNode(path, is_worker=reconnects)
         self._pool = SocketPool(self._node)
         self._shared = SharedSocket(self._node, self._pool)
+        self._resolve = self._shared.resolve
         self._numbers = count(1)
         self._submitted: set[int] = set()
         """These are the numbers of the unanswered calls that do not wait, without the streams."""
@@ -156,20 +157,18 @@ class NodeConnection:
     # ---- Calls that do not wait
 
     def send(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> int:
-        """Make a call, and return its number. `on_answer` gets the answer. Raises `FrameError` or `Unavailable`."""
+        """Make a call, and return its number. Raises `FrameError` or `Unavailable`.
+
+        `on_answer` gets the answer. It must refer to this connection if nothing else keeps that from being collected.
+        """
         self.check_room(1)
         number = next(self._numbers)
-
-        def answer_and_forget(kind: int, value: Value) -> None:
-            try:
-                on_answer(kind, value)
-            finally:
-                self._submitted.discard(number)  # This reference also keeps the connection from being collected.
-
+        pending = PendingCall(number, outgoing, time.monotonic(), on_answer)
         try:
             if not outgoing.call.is_stream:
+                pending.unanswered = self._submitted
                 self._submitted.add(number)
-            self._shared.put(PendingCall(number, outgoing, time.monotonic(), answer_and_forget))
+            self._shared.put(pending)
         except BaseException:
             self._submitted.discard(number)
             raise
@@ -179,12 +178,12 @@ class NodeConnection:
         """Do as `wait` does, from asyncio."""
         refuse_waiting()
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        self.send(outgoing, partial(self._shared.resolve, future))
+        self.send(outgoing, partial(self._resolve, future))
         return await future
 
     def check_room(self, calls: int) -> None:
         """Raises `Unavailable` if these calls do not fit beside the pending ones."""
-        pending = self._shared.pending_calls
+        pending = len(self._shared.pending)
         if pending + calls > limits.WORKER_PENDING:
             raise Unavailable(f"{pending} calls are pending", subject=self.path, remedy="wait for some")
 

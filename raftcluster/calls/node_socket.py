@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import time
+from collections.abc import Collection
 from typing import Final
 
 from raftcluster.calls import control_protocol_0_1
@@ -100,10 +101,13 @@ class NodeSocket:
                 return
         conversation.on_written()
 
-    def wait(self, seconds: float, *others: GuardedSocket) -> None:
-        """Wait until there is something to read here or on the `others`, or room for what is still to be written."""
-        if not self._unread:
-            wait_for_sockets((self.socket, *others), self.socket if self._unwritten else None, seconds)
+    def wait(self, seconds: float, *others: GuardedSocket) -> Collection[int]:
+        """Wait until there is something to read here or on the `others`, or room for what is still to be written.
+
+        Return the descriptors that may be ready.
+        """
+        writable = self.socket if self._unwritten else None
+        return wait_for_sockets((self.socket, *others), writable, 0 if self._unread else seconds)
 
     def read(self, conversation: Conversation) -> bool:
         """Pass on what has arrived. If the connection has ended, close the socket and return False."""

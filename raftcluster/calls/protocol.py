@@ -181,14 +181,14 @@ def packed_result(number: int, value: bytes) -> bytes:
 def request(message: Value) -> CallRequest:
     """Read a client's message. Raises `FrameError`."""
     if type(message) is list and len(message) == 4:
-        number, method, arguments, ident = message
+        number, method, _, ident = message
         if (
             type(number) is int
             and 0 < number < 2**63
             and type(method) is str
             and (ident is None or type(ident) is bytes)
         ):
-            return CallRequest(number, method, arguments, ident)
+            return tuple.__new__(CallRequest, message)  # This costs half as much as the constructor.
     raise FrameError("a malformed message", subject="frame")
 
 

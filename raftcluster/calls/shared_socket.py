@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -51,6 +51,8 @@ class SharedSocket:
         """Several callers may start a thread at the same time. All but the first in this list end at once."""
         # Only the thread changes the following.
         self._conversation = Conversation(node)
+        self.pending = self._conversation.pending
+        """The thread has taken these calls and streams, and they have not ended."""
         self._socket: NodeSocket | None = None
         self._wakers: tuple[GuardedSocket, ...] = ()
         """A byte on the second socket of this pair wakes the thread, which waits for the first."""
@@ -59,11 +61,6 @@ class SharedSocket:
         self._expire_at = 0.0
         self._results: dict[asyncio.AbstractEventLoop, list[_Result]] = {}
         """These results are for the event loops of callers, which are woken once for all of them."""
-
-    @property
-    def pending_calls(self) -> int:
-        """The number of calls and streams that the thread has taken, and that have not ended."""
-        return len(self._conversation.pending)
 
     def is_connected(self) -> bool:
         """Return True if the thread runs, and has a socket that the node has greeted."""
@@ -91,7 +88,8 @@ class SharedSocket:
 
     def put(self, pending: PendingCall) -> None:
         """Begin a call, whose `on_answer` will be called on the thread, or else raise `Unavailable`."""
-        self.start()
+        if not self.has_started or sys.is_finalizing():
+            self.start()
         self._queue.append(pending)
         if self._node.is_closed:
             with suppress(ValueError):  # The thread has taken the call, and fails it.
@@ -145,40 +143,43 @@ class SharedSocket:
 
     def _turn(self) -> None:
         """Send what is new, wait for something to happen, and pass on what has come."""
-        self._reset_wakers()
+        self._keep_wakers()
         self._take_queue()
         now = time.monotonic()
         if self._socket is None and now >= self._connect_at:
             self._connect(now)
         if self._socket is not None:
             self._socket.write(self._conversation)
-        if now >= self._expire_at:
+        if now >= self._expire_at or not self.is_connected():  # Without a node, patience ends before the deadline.
             self._expire_at = now + max(EXPIRY_INTERVAL, self._conversation.expire(now))
         self._wake_loops()
-        self._sleep(now)
+        ready = self._sleep(now)
         self._bell.mute()  # Callbacks often make the next calls, which the next turn takes anyway.
-        self._read()
+        # Each needless read would hand the GIL to the program, and have to wait for it.
+        for waker in self._wakers[:1]:
+            if waker.is_open() and waker.fileno() in ready and waker.receive() is None:
+                waker.close()
+        self._read(ready)
         self._wake_loops()
 
-    def _reset_wakers(self) -> None:
-        """Take the bytes that have woken the thread. Make the pair of sockets if there is none, or it was closed."""
-        if not (self._wakers and self._wakers[0].is_open() and self._wakers[0].receive() is not None):
+    def _keep_wakers(self) -> None:
+        """Make the pair of sockets that wakes the thread, if there is none or it was closed."""
+        if not self._wakers or self._wakers[0].fileno() < 0:
             self._wakers = ()
             with suppress(OSError):  # No descriptor is free, so `_sleep` is brief.
                 self._wakers = GuardedSocket.pair()
 
     def _take_queue(self) -> None:
         self._bell.answer()
-        count = len(self._queue)
-        if count:
-            self._expire_at = min(self._expire_at, time.monotonic() + EXPIRY_INTERVAL)
-        for _ in range(count):
+        while self._queue:
             try:
                 item = self._queue.popleft()
             except IndexError:  # The client is closed, and a caller has taken its call back.
                 return
             if isinstance(item, PendingCall):
                 self._conversation.add(item)
+                if item.deadline < self._expire_at:
+                    self._expire_at = item.deadline
             else:
                 item()
 
@@ -193,23 +194,20 @@ class SharedSocket:
         else:
             self._conversation.on_socket(self._socket.minor)
 
-    def _sleep(self, now: float) -> None:
+    def _sleep(self, now: float) -> Collection[int]:
         if self._node.is_closed:  # The byte that `close` has sent may have been taken already.
-            return
+            return ()
         seconds = min(self._expire_at - now, MAX_SLEEP_SECONDS if self._wakers else EXPIRY_INTERVAL)
         if self._socket is None:
-            wait_for_sockets(self._wakers[:1], None, min(seconds, self._connect_at - now))
-        else:
-            self._socket.wait(seconds, *self._wakers[:1])
+            return wait_for_sockets(self._wakers[:1], None, min(seconds, self._connect_at - now))
+        return self._socket.wait(seconds, *self._wakers[:1])
 
-    def _read(self) -> None:
+    def _read(self, ready: Collection[int]) -> None:
         socket = self._socket
-        if socket is None:
+        if socket is None or (socket.socket.is_open() and socket.socket.fileno() not in ready):
             return
-        socket.socket.is_open()  # If the program has closed it, this keeps `read` away from another file.
         if not socket.read(self._conversation):
             self._socket = None
-            self._expire_at = 0.0  # The calls' patience counts from now on.
             if socket.minor is not None:
                 self._pauses = retry_pauses()
         elif self._node.takes_few_sockets and socket.minor is not None:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from raftcluster.calls.call import OnResult
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import VALUE
@@ -138,16 +139,7 @@ class WorkerGreylist(RemoteGreylist):
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
-
-        def on_answer(kind: int, value: Value) -> None:
-            try:
-                verdict = self._verdict(connection, fields, kind, value)
-            except RaftclusterError as error:
-                callback(None, error)
-            else:
-                callback(verdict, None)
-
-        connection.send(self._outgoing(fields, deadline), on_answer)
+        connection.send(self._outgoing(fields, deadline), partial(self._call_back, callback, connection, fields))
 
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Do a `check` for each of several mails.
@@ -236,6 +228,16 @@ class WorkerGreylist(RemoteGreylist):
             check_types(mail)
             fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # It may be bytes.
         return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline))
+
+    def _call_back(
+        self, callback: OnResult, connection: NodeConnection, fields: list[Value], kind: int, value: Value
+    ) -> None:
+        try:
+            verdict = self._verdict(connection, fields, kind, value)
+        except RaftclusterError as error:
+            callback(None, error)
+        else:
+            callback(verdict, None)
 
     def _verdict(self, connection: NodeConnection, fields: list[Value], kind: int, value: Value) -> Verdict:
         if kind == VALUE:
