@@ -33,8 +33,8 @@ class Preparation:
             raise Unavailable(error.message, subject=error.subject, remedy="ask again") from error
         finally:
             client.release(connection)
-        if self.deadline is not None:
-            self.deadline = max(self.deadline - (time.monotonic() - started), 0.001)
+            if self.deadline is not None:
+                self.deadline = max(self.deadline - (time.monotonic() - started), 0.001)
         return result
 
     def with_time_left(self, arguments: dict[str, Value]) -> dict[str, Value]:

@@ -34,8 +34,10 @@ from raftcluster.config.machine import (
     read_schemas,
 )
 from raftcluster.config.reconciler import Apply, ConfigReconciler, read_changed, report
+from raftcluster.config.registration import register_schema
 from raftcluster.config.rules import (
     KINDS,
+    NODES,
     BlobMissing,
     RevisionMismatch,
     ValueTooLarge,
@@ -49,7 +51,7 @@ from raftcluster.config.rules import (
     pack_value,
     weigh,
 )
-from raftcluster.config.typed_settings import TypedSettings, check_schemas, read_values, register_schema
+from raftcluster.config.typed_settings import TypedSettings, check_schemas, read_values
 from raftcluster.config.uploads import upload_large
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
@@ -202,21 +204,22 @@ class Config:
         compared = self._compared(conditions)
         check_note(author, reason)
         check_schemas(self._host, wanted)
-        self._typed.check(wanted, partial(read_values, self._host))
+        self._typed.check(wanted, partial(read_values, self._host), partial(self._read_overrides, end))
         while True:
             sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
             command = ["transact", compared, sent, author, reason, self._host.name]
-            left = end - time.monotonic()
-            if left <= 0:
-                raise Unavailable("the time for a change was over before it was sent", subject=NAME, remedy="ask again")
             try:
-                return int(self._host.propose(NAME, command, deadline=left))
+                return int(self._host.propose(NAME, command, deadline=_time_left(end)))
             except Rejected as error:
                 # A large value is missing if its last reference was removed meanwhile. It is then uploaded again.
                 if error.code != BlobMissing.code:
                     raise by_code(error, KINDS) from error
 
     atransact = twin(transact)
+
+    def _read_overrides(self, end: float) -> list[str]:
+        self._host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=_time_left(end))
+        return self.keys(f"{NODES}/")
 
     def _compared(self, conditions: Sequence[Sequence[Value]]) -> list[list[Value]]:
         """Return the conditions as they are proposed. A large value is compared here, and replaced by its revision."""
@@ -250,8 +253,9 @@ class Config:
         Args:
             prefix: The part of the keys before their last `/`.
             model: A msgspec struct or a pydantic model.
-            version: A changed type needs a higher version. The highest one is in force, so that nodes can be upgraded
-                one by one.
+            version: It must rise when a field is added, is dropped, or accepts other values. The highest version is
+                in force, so that nodes can be upgraded one by one. A dropped field that is set keeps its value for the
+                processes that still have it.
             deadline: The longest wait in seconds.
 
         Returns:
@@ -586,6 +590,14 @@ class Config:
 def default_deadline(size: int) -> float:
     """Return the seconds for a change whose values have this many bytes."""
     return core_limits.CALL_SECONDS + size / limits.CONFIG_PART_BYTES
+
+
+def _time_left(end: float) -> float:
+    """Return the seconds until the monotonic time `end`. Raises `Unavailable` if it has passed."""
+    left = end - time.monotonic()
+    if left <= 0:
+        raise Unavailable("the time for a change was over before it was sent", subject=NAME, remedy="ask again")
+    return left
 
 
 def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dict[int, bytes]]:

@@ -23,8 +23,9 @@ from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions, read_changed
+from raftcluster.config.registration import register_schema
 from raftcluster.config.rules import KINDS, check_prefix, check_revision, override
-from raftcluster.config.typed_settings import read_values, register_schema
+from raftcluster.config.typed_settings import read_values
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.waiting.aio import twin
 

@@ -11,28 +11,33 @@ import logging
 import sys
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence, Set
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.config import limits
-from raftcluster.config.machine import NAME, Schema, read_entry, read_schema, read_schemas
-from raftcluster.config.rules import InvalidValue, check_key, override, pack_value, shared_key
-from raftcluster.config.schema import Validation, check_document, check_setting
+from raftcluster.config.machine import NAME, Schema, read_entry, read_schema
+from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
+from raftcluster.config.rules import InvalidValue, override, shared_key
+from raftcluster.config.schema import Validation, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.request_ids import outside_once
 from raftcluster.machine import ReadTables
 
 _REFERENCE: Final = "#/$defs/"
 _DESCRIBED: Final = (
     *(None, types.NoneType, bool, int, float, str, bytes, Any),
-    *(list, tuple, dict, Sequence, Mapping, ..., typing.Union, types.UnionType),
+    *(list, tuple, dict, set, frozenset, Set, Sequence, Mapping, ..., typing.Union, types.UnionType),
 )
 """A schema says all that there is to say about these parts of an annotation."""
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 """Does what `read_values` does at the node."""
+
+_CLUSTER: Final = ""
+"""This stands in place of a node's name for the values of the whole cluster."""
+_Layers = dict[str, dict[str, Value]]
+"""Holds the overrides below one prefix by node and by field, and the cluster's values under `_CLUSTER`."""
 
 log = logging.getLogger("raftcluster.config")
 
@@ -71,36 +76,85 @@ class TypedSettings:
         model = self._models.get(prefix)
         if model is None:
             raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy="register it first")
-        return instance_of(model, prefix, self._values(prefix, node, consistency))
+        try:
+            return instance_of(model, prefix, self._values(prefix, node, consistency))
+        except InvalidValue as error:
+            raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
 
-    def check(self, changes: Sequence[Sequence[Value]], read: ReadValues) -> None:
-        """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`."""
-        touched: dict[tuple[str, str], dict[str, Sequence[Value]]] = {}
+    def check(
+        self, changes: Sequence[Sequence[Value]], read: ReadValues, read_overrides: Callable[[], Sequence[str]]
+    ) -> None:
+        """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`.
+
+        `read_overrides` waits until the node has caught up with the cluster, and returns the keys of all overrides.
+        """
+        touched: dict[str, list[Sequence[Value]]] = {}
         for change in changes:
             match change:
                 case ["set", str(key), _] | ["delete", str(key)]:
-                    shared = shared_key(key)
-                    prefix, _, name = shared.rpartition("/")
+                    prefix = _place_of(key).prefix
                     if prefix in self._models:
-                        touched.setdefault((prefix, "" if shared == key else key.split("/")[1]), {})[name] = change
-        for (prefix, node), changed in touched.items():
-            values = {name: value for name, value in read(prefix, node, "local").items() if name not in changed}
-            values |= {name: change[2] for name, change in changed.items() if change[0] == "set"}
-            instance_of(self._models[prefix], prefix, values)
+                        touched.setdefault(prefix, []).append(change)
+        if touched:
+            overrides = [_place_of(key) for key in read_overrides()]
+            for prefix, changed in touched.items():
+                _check_on_all_nodes(self._models[prefix], prefix, changed, _read_layers(prefix, overrides, read))
 
 
-def register_schema(host: Host, /, prefix: str, document: Value, version: int, deadline: float) -> int:
-    """Propose the schema unless the cluster has it, or a newer one; the version in force."""
-    check_key(prefix)
-    if type(version) is not int or not 0 < version < 2**31:
-        raise Rejected(f"{version!r:.40} is no version of a schema", subject=prefix, remedy="1, 2, 3, ...")
-    pack_value(document, limits.CONFIG_INLINE_BYTES)
-    check_document(document, patterns=True)
-    known = {each.prefix: each for each in host.query(NAME, lambda tables, _: read_schemas(tables))}.get(prefix)
-    if known is None or known.version < version or (known.version == version and known.document != document):
-        with outside_once():
-            return int(host.propose(NAME, ["schema", prefix, version, document], deadline=deadline))
-    return known.version
+class _Place(NamedTuple):
+    """The parts of a setting's key."""
+
+    node: str
+    """This is `_CLUSTER` unless the key is an override."""
+    prefix: str
+    name: str
+
+
+def _place_of(key: str) -> _Place:
+    shared = shared_key(key)
+    prefix, _, name = shared.rpartition("/")
+    return _Place(_CLUSTER if shared == key else key.split("/")[1], prefix, name)
+
+
+def _read_layers(prefix: str, overrides: Sequence[_Place], read: ReadValues) -> _Layers:
+    layers = {_CLUSTER: dict(read(prefix, _CLUSTER, "local"))}
+    for node in {place.node for place in overrides if place.prefix == prefix}:
+        values = read(prefix, node, "local")
+        layers[node] = {name: value for name, value in values.items() if _Place(node, prefix, name) in overrides}
+    return layers
+
+
+def _check_on_all_nodes(model: type, prefix: str, changes: Sequence[Sequence[Value]], before: _Layers) -> None:
+    """Raise `InvalidValue` if the changes would give the cluster, or a node with overrides, invalid values."""
+    after = {node: dict(values) for node, values in before.items()}
+    addressed = set()
+    for change in changes:
+        node, _, name = _place_of(change[1])
+        addressed.add(node)
+        values = after.setdefault(node, {})
+        if change[0] == "set":
+            values[name] = change[2]
+        else:
+            values.pop(name, None)
+
+    def problem_on(node: str, layers: _Layers) -> str:
+        try:
+            instance_of(model, prefix, layers[_CLUSTER] | layers[node])
+        except InvalidValue as error:
+            return error.message
+        return ""
+
+    for node in sorted(addressed):
+        if problem := problem_on(node, after):
+            raise InvalidValue(problem, subject=prefix)
+    for node in sorted(after.keys() - addressed):
+        # A node whose values are invalid already must not block the changes for all the others.
+        if (problem := problem_on(node, after)) and not problem_on(node, before):
+            raise InvalidValue(
+                f"{problem}, with the overrides of {node}",
+                subject=prefix,
+                remedy=f"change or delete the keys below {override(node, prefix)}/ first, or in the same transaction",
+            )
 
 
 def check_schemas(host: Host, changes: Sequence[Sequence[Value]]) -> None:
@@ -152,7 +206,7 @@ def document_of(model: type) -> dict[str, Value]:
         ) from error
     whole = _resolve(schema, schema.get("$defs", {}), ())
     kept = {name: whole[name] for name in ("title", "description") if name in whole}
-    return {**kept, "properties": whole.get("properties", {})}
+    return dict(to_supported({**kept, "properties": whole.get("properties", {})}))
 
 
 def parsed_fields(model: Any) -> list[str]:
@@ -169,24 +223,44 @@ def _is_parsed(annotation: Any) -> bool:
     arguments = typing.get_args(annotation)
     if kind is typing.Annotated:
         return _is_parsed(arguments[0])
-    if kind is typing.Literal or isinstance(kind, enum.EnumType):
+    if kind is typing.Literal or isinstance(kind, enum.EnumType) or _inherits(kind, "pydantic", "SecretStr"):
         return False
     if _inherits(kind, "pydantic", "BaseModel") or _inherits(kind, "msgspec", "Struct"):
         return bool(parsed_fields(kind))
     return kind not in _DESCRIBED or any(map(_is_parsed, arguments))
 
 
-def instance_of(model: type, prefix: str, values: Mapping[str, Value]) -> Any:
+def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
     """A `model` with these values by name, and its defaults. Raises `InvalidValue` with the model's own message."""
+    if (names := _only_names(model)) is not None:  # The other values belong to another version of the type.
+        values = {name: value for name, value in values.items() if name in names}
     try:
         if _inherits(model, "msgspec", "Struct"):
             import msgspec
 
             return msgspec.convert(dict(values), model)
-        return model.model_validate(dict(values))  # type: ignore[attr-defined]
+        # The schema has checked the kinds. A strict model would take no list for a set, and no text for a secret.
+        return model.model_validate(dict(values), strict=False)
     except ValueError as error:  # the base of both libraries' ValidationError
-        problem = " ".join(str(error).split())[:500]
+        problem = " ".join(_describe(error).split())[:500]
     raise InvalidValue(f"{prefix}: {problem}", subject=prefix)
+
+
+@lru_cache
+def _only_names(model: Any) -> frozenset[str] | None:
+    """Return the names of the fields if the type forbids all others, and otherwise None."""
+    if _inherits(model, "msgspec", "Struct"):
+        forbids_others = model.__struct_config__.forbid_unknown_fields
+    else:
+        forbids_others = model.model_config.get("extra") == "forbid"
+    return frozenset(document_of(model)["properties"]) if forbids_others else None
+
+
+def _describe(error: Any) -> str:
+    """Return the message of a failed validation. That of pydantic would quote the values, which may be secrets."""
+    if not _inherits(type(error), "pydantic", "ValidationError"):
+        return str(error)
+    return "; ".join(f"{'.'.join(map(str, problem['loc']))} {problem['msg']}" for problem in error.errors())
 
 
 def _inherits(model: object, library: str, base: str) -> bool:

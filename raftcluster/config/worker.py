@@ -15,9 +15,9 @@ from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
 from raftcluster.config.remote import CHANGED, RemoteConfig
-from raftcluster.config.rules import check_prefix
+from raftcluster.config.rules import NODES, check_prefix
 from raftcluster.config.typed_settings import TypedSettings
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.waiting.aio import twin
 
@@ -57,7 +57,18 @@ class WorkerConfig(RemoteConfig):
         return self._typed.has_types()
 
     def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
-        self._typed.check(changes, partial(_read_values, preparation.read))
+        self._typed.check(changes, partial(_read_values, preparation.read), partial(self._read_overrides, preparation))
+
+    def _read_overrides(self, preparation: Preparation) -> Value:
+        started = time.monotonic()
+        seconds = preparation.deadline or self._client.timeout or 0
+        try:
+            return preparation.read("config.keys", prefix=f"{NODES}/", consistency="linearizable")
+        except Unavailable:
+            if time.monotonic() - started >= seconds:
+                raise
+        # The change may wait longer for a quorum than a read can. It is then checked against what the node has.
+        return preparation.read("config.keys", prefix=f"{NODES}/")
 
     def close(self) -> None:
         """End the calls of `apply`; `Worker.close` does it."""

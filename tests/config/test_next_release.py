@@ -1,0 +1,174 @@
+"""Two releases of a program's type of settings run side by side, with both libraries, at nodes and at workers."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Literal
+
+import pydantic
+import pytest
+
+from raftcluster.config.rules import InvalidValue
+from raftcluster.config.typed_settings import document_of
+from raftcluster.testing import Cluster
+from tests.support.settings_types import LIBRARIES, define
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+RANGE = {"low": (int, 2), "high": (int, 8)}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(2, mail=False, replay=False) as running:
+        yield running
+
+
+@pytest.fixture(params=["node", "worker"])
+def configs(request: pytest.FixtureRequest, cluster: Cluster) -> list[Any]:
+    return [(cluster[number] if request.param == "node" else cluster.worker(number)).config for number in (0, 1)]
+
+
+@pytest.fixture(params=LIBRARIES)
+def library(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture
+def prefix() -> str:
+    return os.urandom(8).hex()
+
+
+def load(config: Any, prefix: str) -> Any:
+    return config.load(prefix, consistency="linearizable")
+
+
+def test_docstrings_and_defaults_make_no_other_schema(configs, library, prefix):
+    def start(config, text):
+        inner = define(library, {"name": (str, text)}, doc=text)
+        config.register(prefix, define(library, {"helo": (str, text), "inner": (inner | None, None)}, doc=text))
+        return load(config, prefix).helo
+
+    with ThreadPoolExecutor() as threads:
+        assert list(threads.map(start, configs, ["a", "b"])) == ["a", "b"]
+    assert start(configs[0], "c") == "c"
+
+
+def test_the_order_of_choices_makes_no_other_schema(configs, library, prefix):
+    configs[0].register(prefix, define(library, {"mode": (Literal["tag", "drop"], "tag")}))
+    assert configs[1].register(prefix, define(library, {"mode": (Literal["drop", "tag"], "tag")})) == 1
+
+
+def test_a_field_that_is_named_like_a_keyword_counts(configs, library, prefix):
+    old, new = configs
+    old.register(prefix, define(library, {"inner": (define(library, {"title": (int, 0)}) | None, None)}))
+    with pytest.raises(InvalidValue, match="raise its version"):
+        new.register(prefix, define(library, {"inner": (define(library, {"title": (str, "")}) | None, None)}))
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_old_hosts_keep_dropped_and_renamed_fields(configs, library, prefix, is_strict, caplog):
+    old, new = configs
+    first = define(library, {"legacy": (bool, False), "size": (int, 1)}, is_strict=is_strict)
+    second = define(library, {"limit": (int, 1)}, is_strict=is_strict)
+    old.register(prefix, first)
+    old.set(f"{prefix}/legacy", True, node="mx0")
+    old.set(f"{prefix}/size", 5)
+    assert new.register(prefix, second, version=2) == 2
+    assert f"{prefix}/size is set, but version 2" in caplog.text
+    new.set(f"{prefix}/limit", 7)
+    assert load(old, prefix) == first(legacy=True, size=5)
+    assert old.register(prefix, first) == 2
+    old.set(f"{prefix}/size", 6)
+    with pytest.raises(InvalidValue, match="takes integer"):
+        new.set(f"{prefix}/size", "six")
+    assert old.register(prefix, second, version=2) == 2
+    assert load(old, prefix) == second(limit=7)
+
+    new.delete(f"{prefix}/size")
+    new.register(prefix, second, version=3)
+    with pytest.raises(InvalidValue, match="has no setting size"):
+        new.set(f"{prefix}/size", 1)
+
+
+def test_a_schema_that_a_released_node_can_register_is_stored_unchanged(cluster, library, prefix):
+    config = cluster[0].config
+    second = define(library, {"size": (int, 1)}, doc="The limits.")
+    config.register(prefix, define(library, {"size": (int, 1), "unused": (int, 1)}))
+    config.register(prefix, second, version=2)
+    assert (prefix, 2, document_of(second)) in config.schemas()
+
+
+def test_another_type_is_refused_with_a_way_that_works(configs, library, prefix):
+    old, new = configs
+    old.register(prefix, define(library, {"size": (int, 1)}))
+    old.set(f"{prefix}/size", 5)
+    with pytest.raises(InvalidValue, match="give the field a new name"):
+        new.register(prefix, define(library, {"size": (str, "1k")}), version=2)
+    new.register(prefix, define(library, {"size_text": (str, "1k")}), version=2)
+    new.set(f"{prefix}/size_text", "5k")
+    assert load(old, prefix).size == 5
+    assert load(new, prefix).size_text == "5k"
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize(
+    ("field", "stored", "loaded"),
+    [
+        ((set[str], set()), ["a", "b", "a"], {"a", "b"}),
+        ((frozenset[str] | None, frozenset("xy")), ["a"], {"a"}),
+        ((tuple[int, ...], (25, 587)), [25], (25,)),
+        ((float, math.inf), 1.5, 1.5),
+    ],
+)
+def test_ordinary_fields_work(configs, library, prefix, is_strict, field, stored, loaded, caplog):
+    for config in configs:
+        config.register(prefix, define(library, {"field": field}, is_strict=is_strict))
+    assert load(configs[1], prefix).field == field[1]
+    configs[0].set(f"{prefix}/field", stored)
+    assert load(configs[1], prefix).field == loaded
+    assert "only this process" not in caplog.text
+
+
+def test_a_secret_works_and_is_in_no_schema_or_error(configs, prefix, caplog):
+    config = configs[0]
+    config.register(prefix, define("pydantic", {**RANGE, "key": (pydantic.SecretStr, "sesame")}))
+    config.set(f"{prefix}/key", "sesame2")
+    assert load(config, prefix).key.get_secret_value() == "sesame2"
+    with pytest.raises(InvalidValue) as refusal:
+        config.set(f"{prefix}/low", 9)
+    assert "sesame" not in f"{refusal.value} {config.schemas()}"
+    assert "only this process" not in caplog.text
+
+
+def test_a_change_that_conflicts_with_an_override_is_refused(configs, library, prefix):
+    here, there = configs
+    for config in configs:
+        config.register(prefix, define(library, RANGE))
+    there.set(f"{prefix}/high", 4, node="mx1")
+    with pytest.raises(InvalidValue, match="low is above high, with the overrides of mx1"):
+        here.set(f"{prefix}/low", 5)
+    assert load(there, prefix).low == 2
+    here.transact([], [("set", f"{prefix}/low", 5), ("delete", f"nodes/mx1/{prefix}/high")])
+    assert load(there, prefix).low == 5
+
+
+def test_a_deleted_override_is_checked_with_the_value_of_the_cluster(configs, library, prefix):
+    config = configs[0]
+    config.register(prefix, define(library, RANGE))
+    config.set(f"{prefix}/high", 4)
+    config.set(f"{prefix}/high", 7, node="mx1")
+    config.set(f"{prefix}/low", 6, node="mx1")
+    with pytest.raises(InvalidValue, match="low is above high"):
+        config.delete(f"{prefix}/high", node="mx1")
+
+
+def test_a_host_with_invalid_overrides_does_not_block_the_others(configs, library, prefix):
+    config = configs[0]
+    config.set(f"{prefix}/high", 1, node="retired")
+    config.register(prefix, define(library, RANGE))
+    config.set(f"{prefix}/low", 3)
+    assert load(config, prefix).low == 3
