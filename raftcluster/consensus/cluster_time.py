@@ -16,6 +16,7 @@ Stamps in the log never decrease, and a change of leader shifts them by at most 
 A lone voter is a quorum, so a median far ahead counts only as far as a second host's clock confirms it. Without that, a
 restarted leader *holds the time back*: it continues from the last stamp, as if the cluster had never been off. The time
 then jumps once, when the clock is set right, or when a second host or the operator confirms it.
+`internal.time_jumps` says how far is far. A cluster of one that has nothing precious to lose always believes its clock.
 
 Times are milliseconds as floats here, while a stamp in the log is an integer.
 """
@@ -26,7 +27,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from raftcluster.internal import limits
-from raftcluster.internal.time_jumps import LARGE_JUMP_MS, unconfirmed_ms
+from raftcluster.internal.time_jumps import BELIEVED_MS, unconfirmed_ms
 
 FRESH_MS = 5_000.0
 """A peer's wall clock counts towards the median for this long."""
@@ -80,8 +81,16 @@ class ClusterTime:
         """Maps each peer to the clocks that it has sent last."""
         self._is_held_back = False
         """This is True while this leader's time leaves out how long the cluster was off."""
+        self.awaits_log = False
+        """This is True while this leader must apply its log before it can tell whether to believe its clock."""
         self.can_jump: Callable[[], bool] = lambda: True
         """Time that was held back waits with its jump until this returns True."""
+        self.believed_ms: Callable[[], float] = lambda: BELIEVED_MS
+        """Returns how far one clock may move the time ahead, according to the applied tables."""
+        self.has_applied_all: Callable[[], bool] = lambda: True
+        """Returns True if the applied tables have all that is in the log."""
+        self.on_held_back: Callable[[float], None] = lambda lag: None
+        """This is called with the milliseconds by which a restarted leader holds the time back."""
 
     def _elapsed(self) -> float:
         return self._boot() - self._noted_at
@@ -101,6 +110,7 @@ class ClusterTime:
         self._time = min(time, CEILING_MS)
         self._noted_at = self._boot()
         self._term = term
+        self.awaits_log = False
 
     def now(self) -> float | None:
         """Return the best estimate of cluster time, or None if this node has not learned the time yet.
@@ -149,7 +159,7 @@ class ClusterTime:
         median = self._median(term, voters, me)
         goal = None if median is None else self._confirmed(median, time, term)
         if goal is not None:
-            if self._is_held_back and goal > time - LARGE_JUMP_MS and self.can_jump():
+            if self._is_held_back and goal > time - BELIEVED_MS and self.can_jump():
                 self._is_held_back = False
                 time = max(time, goal)
             wanted_slew = (goal - time) / CORRECTION_MS
@@ -187,10 +197,10 @@ class ClusterTime:
 
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
         """Return how far cluster time may follow the `median` from `time`, or None if a second clock is lacking."""
-        if not unconfirmed_ms(time, median):
+        if not unconfirmed_ms(time, median) or median - time <= self.believed_ms():
             return median
         walls = sorted([self.wall(), *self._peer_walls(term).values()])
-        if len(walls) < 2 or walls[-2] < time - LARGE_JUMP_MS:
+        if len(walls) < 2 or walls[-2] < time - BELIEVED_MS:
             return None
         return min(median, walls[-2])
 
@@ -217,7 +227,7 @@ class ClusterTime:
         return sorted(walls)[(len(walls) - 1) // 2]
 
     def _learn(self, term: int, last: float, voters: Collection[str], me: str) -> bool:
-        """Set the time from the answers of a quorum. Returns False if no quorum has answered."""
+        """Set the time from the answers of a quorum. Returns False if it is too early for that."""
         median = self._median(term, voters, me)
         if median is None:
             return False
@@ -232,7 +242,13 @@ class ClusterTime:
             self._note(time, latest_term)
         else:
             is_new_cluster = last <= 0
+            is_only_clock = not self._peer_walls(term)
+            if not is_new_cluster and is_only_clock and unconfirmed_ms(last, median) and not self.has_applied_all():
+                self.awaits_log = True  # After a crash, its end may hold what a wrong clock would delete.
+                return False
             goal = median if is_new_cluster else self._confirmed(median, last, term)
             self._is_held_back = goal is None
+            if self._is_held_back:
+                self.on_held_back(median - last)
             self._note(last if goal is None else max(last, goal), term)
         return True

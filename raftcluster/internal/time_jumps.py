@@ -1,31 +1,41 @@
 """Large differences between a wall clock and cluster time, which one host's clock cannot settle.
 
 Such a clock may be wrong, or the cluster may have been off for so long. Only a second host or the operator can tell.
+So one clock is believed only within a limit, unless the cluster has a single member and nothing precious to lose.
 """
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.machine import StateMachine, Tables
+from raftcluster.machine import ReadTables, StateMachine, Tables
 
 DAY_MS: Final = 86_400_000
-LARGE_JUMP_MS: Final = 3 * DAY_MS
-"""One host's clock moves cluster time by at most this, which is enough for a host that was off over a weekend."""
+LARGE_JUMP_MS: Final = DAY_MS // 2
+"""A difference up to this is never doubted. A larger one raises an alarm while it lasts."""
+BELIEVED_MS: Final = 3 * DAY_MS
+"""Where one host's clock is doubted, it moves cluster time by at most this, which is enough for a weekend."""
 
 
 def is_large(difference_ms: float) -> bool:
-    """Return True if two times differ by more than one host's clock may decide."""
+    """Return True if two times differ by so much that one of them may have the wrong date."""
     return abs(difference_ms) > LARGE_JUMP_MS
 
 
 def unconfirmed_ms(cluster_time: float, wall: float) -> int:
     """Return the large jump ahead that cluster time would make if the clock `wall` were confirmed, or else 0."""
     return int(wall - cluster_time) if wall - cluster_time > LARGE_JUMP_MS else 0
+
+
+def describe_days(difference_ms: float) -> str:
+    """Return the size of a large difference in words."""
+    days = abs(difference_ms) / DAY_MS
+    return f"{days:.0f} days" if days >= 1.5 else f"{24 * days:.0f} hours"
 
 
 def check_today(today: str, wall: float) -> None:
@@ -37,6 +47,24 @@ def check_today(today: str, wall: float) -> None:
     if abs(1000 * noon.timestamp() - wall) > (12 + 14) * 3_600_000:  # Time zones are up to 14 hours from UTC.
         shown = datetime.fromtimestamp(wall / 1000, UTC).date()
         raise Rejected(f"the clock shows {shown}, not {today}", subject="today", remedy="set the clock right")
+
+
+class Perishable(ABC):
+    """An extension with data that expires and cannot be made again, which one wrong clock must not delete."""
+
+    @abstractmethod
+    def lifetime_ms(self, tables_of: Callable[[str], ReadTables]) -> int | None:
+        """Return the whole lifetime of what expires next, or None if nothing does. The extension may not be open."""
+
+
+def believed_ms(members: int, perishables: Iterable[Perishable], tables_of: Callable[[str], ReadTables]) -> float:
+    """Return how far one host's clock may move cluster time ahead. It is infinite if the clock is simply believed."""
+    limit = math.inf if members == 1 else BELIEVED_MS
+    for perishable in perishables:
+        lifetime = perishable.lifetime_ms(tables_of)
+        if lifetime is not None:
+            limit = min(limit, BELIEVED_MS, lifetime / 2)
+    return max(limit, LARGE_JUMP_MS)
 
 
 class Rewindable(ABC):

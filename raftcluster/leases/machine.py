@@ -51,6 +51,7 @@ SWEEP: Final = 100  # rows that one tick removes
 
 _TOKEN: Final = b"token"
 _COUNT: Final = b"count"
+_SPARE_TOKENS: Final = 100_000
 
 
 class LeaseHeld(Rejected):
@@ -135,6 +136,15 @@ class LeaseMachine(GatedMachine):
             check_marker(value)
         else:
             check_counter(key, value, _TOKEN, _COUNT)
+
+
+def skip_tokens(tables: Tables, lost_ms: int) -> None:
+    """Pass over the tokens that a former cluster may have given out in the `lost_ms` after the state in these tables.
+
+    That is one for each millisecond, and a reserve for clocks that differ. So a backup that is restored a second time
+    also skips the tokens that followed its first restore.
+    """
+    put_number(tables, _TOKEN, read_number(tables, _TOKEN) + lost_ms + _SPARE_TOKENS)
 
 
 def check_name(name: Value) -> None:

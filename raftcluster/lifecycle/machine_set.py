@@ -22,6 +22,7 @@ from raftcluster.errors import DataVersion, Rejected
 from raftcluster.extension import Extension
 from raftcluster.internal.arguments import check_not_async, invalid, to_names
 from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.time_jumps import Perishable
 from raftcluster.leases.machine import LeaseMachine
 from raftcluster.lifecycle.machine_watch import MachineWatch, WatchedMachine
 from raftcluster.machine import REQUIRED, StateMachine
@@ -63,6 +64,8 @@ class MachineSet:
         """Those of them that are enabled without a request."""
         self.embedded = [each.name for each in embedders]
         """The names of the embedder's machines, which run under `watch`."""
+        self.perishables = [each for each in extensions if isinstance(each, Perishable)]
+        """These extensions limit how far one host's clock is believed."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
         self._migration_features = [each.feature for each in self.migrations]

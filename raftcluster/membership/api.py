@@ -200,7 +200,7 @@ class Members:
         """Confirm that the leader's clock is right, so that cluster time that is days behind jumps to it.
 
         Call this on the leader. Whatever has expired by that clock is deleted, and leases end before their holders
-        expect it. Nothing happens if cluster time is within three days of the clock.
+        expect it. Nothing happens if cluster time is less than twelve hours behind the clock.
 
         Args:
             today: Today's date as YYYY-MM-DD. Take it from another source than this host's clock.

@@ -113,7 +113,7 @@ class Replication:
         """The replica knows the members of this revision of the cluster's tables."""
         self._await_snapshot_after_rejoin()
         self._follow_members()
-        self.replica.clock.can_jump = lambda: time_jump.can_jump(self.replica)
+        time_jump.supervise_clock(self.replica, machines.perishables)
         self._on_checkpoint()
 
     def start(self, rollback_detector: RollbackDetector) -> None:

@@ -1,19 +1,59 @@
-"""Decides when cluster time that is behind may jump to the clocks. Both functions run on the tick thread."""
+"""Decides when cluster time that is behind may jump to the clocks. It runs on the tick thread."""
 
 from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import partial
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.machine_parts import NUMBER
-from raftcluster.internal.time_jumps import check_today, is_large
+from raftcluster.internal.time_jumps import (
+    BELIEVED_MS,
+    Perishable,
+    believed_ms,
+    check_today,
+    describe_days,
+    unconfirmed_ms,
+)
 from raftcluster.leases import machine as leases
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.tables import ClusterTables, ClusterView
+
+log = logging.getLogger("raftcluster.node")
 
 
-def can_jump(replica: Replica) -> bool:
-    """Return True unless a jump might cut short a lease, an invitation or a renewal of the certificates."""
+def supervise_clock(replica: Replica, perishables: Sequence[Perishable]) -> None:
+    """Have the replica's clock ask the tables before it jumps."""
+    replica.clock.can_jump = partial(_can_jump, replica)
+    replica.clock.believed_ms = partial(_believed_ms, replica, perishables)
+    replica.clock.has_applied_all = partial(_has_applied_all, replica)
+    replica.clock.on_held_back = _log_held_back
+
+
+def _believed_ms(replica: Replica, perishables: Sequence[Perishable]) -> float:
+    members = ClusterTables(replica.applier.tables("cluster")).live_members()
+    return believed_ms(len(members), perishables, replica.applier.tables)
+
+
+def _has_applied_all(replica: Replica) -> bool:
     _, last_index, _ = replica.journal.last
-    if replica.engine.applied < last_index:
+    return replica.engine.applied >= last_index
+
+
+def _log_held_back(lag_ms: float) -> None:
+    """Warn at once, because a program may end before the alarm `clock` is raised."""
+    log.warning(
+        "cluster time is held back by %s, because no second host confirms this host's clock; nothing expires or falls "
+        "due by that date (if it is wrong, set the clock; if it is right, start another member, or run "
+        "raftcluster members confirm-clock YYYY-MM-DD, which is node.members.confirm_clock in Python)",
+        describe_days(lag_ms),
+    )
+
+
+def _can_jump(replica: Replica) -> bool:
+    """Return True unless a jump might cut short a lease, an invitation or a renewal of the certificates."""
+    if not _has_applied_all(replica):
         return False
     now = replica.time()
     if replica.applier.tables(leases.NAME).scan(leases.EXPIRIES, NUMBER.pack(now), limit=1):
@@ -32,9 +72,8 @@ def confirm_clock(replica: Replica, today: str) -> None:
         raise Unavailable("the leader does not know the cluster time yet", subject="clock", remedy="try again")
     wall = replica.clock.wall()
     check_today(today, wall)
-    if not is_large(wall - now):
-        return
-    if wall < now:
+    if wall < now - BELIEVED_MS:
         remedy = "write a backup, and restore it with --today"
         raise Rejected("cluster time is ahead of the clock, and cannot go back", subject="clock", remedy=remedy)
-    replica.clock.jump(wall)
+    if unconfirmed_ms(now, wall):
+        replica.clock.jump(wall)

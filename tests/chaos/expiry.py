@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -93,10 +92,8 @@ def wait_for_log(node: Served, text: str) -> None:
 def test_a_cluster_of_one(tmp_path: Path) -> None:
     with switched_off(tmp_path, 1) as nodes:
         start(200, *nodes)
-        wait_for_log(nodes[0], "cluster time is 200 days behind")  # No second host can tell whether the clock is right.
-        nodes[0].client.members.confirm_clock(str(datetime.now(UTC).date() + timedelta(200)))
-        assert day_of(nodes[0]) == 200
         wait_until_renewed(*nodes)
+        assert day_of(nodes[0]) == 200
 
 
 @pytest.mark.parametrize(("shown", "true"), [(40, 0), (365, 0), (40, 10), (200, 200)])

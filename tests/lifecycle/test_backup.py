@@ -137,6 +137,7 @@ def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Pat
     assert any(each["event"] == "backup-taken" for each in raftcluster.read_events(tmp_path / "old"))
     assert done.cluster == "mail" and done.cluster_id != old.cluster_id and done.index == old.index + 1
     before, after = in_file(file), on_disk(tmp_path / "new")
+    assert after.pop("lease.state").keys() == {b"token"}, "the fencing tokens have jumped ahead"
     for table in set(before) | set(after):
         if not table.startswith("cluster."):
             assert before.get(table) == after.get(table), table

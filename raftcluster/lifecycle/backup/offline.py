@@ -25,8 +25,8 @@ from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageR
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.thread_pool import ThreadPool
-from raftcluster.internal.time_jumps import Rewindable, unconfirmed_ms
-from raftcluster.leases.machine import EXPIRIES, LeaseMachine
+from raftcluster.internal.time_jumps import Rewindable, believed_ms
+from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership import audit_trail
@@ -62,6 +62,7 @@ class StoppedNode(Closing):
         features: Collection[str] | None = None,
     ) -> None:
         self._directory = directory
+        self._perishables = machines.perishables
         with ExitStack() as opened:
             self._log = opened.enter_context(closing(LogStore(directory.log)))
             self._store = opened.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self._log.written)))
@@ -95,6 +96,8 @@ class StoppedNode(Closing):
             for entry in tail:
                 apart.submit(self.applier.apply, entry).result()
                 migrator.on_entry()
+        self._last_stamp = self.applier.stamp
+        """This is the cluster time of the last entry, even after `set_time`."""
         changes = [change for entry in tail if (change := voter_set.decode(entry[0])) is not None]
         self.voters = voter_set.fold(self.anchor.voters if self.anchor else founders, changes)
 
@@ -125,6 +128,10 @@ class StoppedNode(Closing):
             last_key, _ = rows[-1]
             start = last_key + b"\0"
 
+    def doubts_clock(self, wall: int) -> bool:
+        """Return True if the cluster of `found_cluster` would hold its time back, instead of following this clock."""
+        return wall - self.applier.stamp > believed_ms(1, self._perishables, self.applier.tables)
+
     def set_time(self, now: int, extensions: Iterable[object]) -> None:
         """Have `found_cluster` begin at the cluster time `now`, which the operator has confirmed."""
         if now < self.applier.stamp:
@@ -151,7 +158,7 @@ class StoppedNode(Closing):
         """
         stamp = self.applier.stamp
         wall = int(time.time() * 1000)
-        now = stamp if unconfirmed_ms(stamp, wall) else max(stamp, wall)
+        now = stamp if self.doubts_clock(wall) else max(stamp, wall)
         overlay = self.applier.overlay
         machine = ClusterMachine()
         overlay.begin()
@@ -168,6 +175,7 @@ class StoppedNode(Closing):
             tables.put(FACTS, key, row)
         machine.apply(origin, tables, now)
         tables.put(FACTS, b"revision", pack(revision))
+        skip_tokens(overlay.view(LeaseMachine.name, LeaseMachine.tables), abs(wall - self._last_stamp))
         overlay.commit()
         index, term = self.last
         self.anchor = Anchor(index + 1, self.term + 1, NO_OP, term, (node_id,), now)

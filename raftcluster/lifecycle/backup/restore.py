@@ -30,7 +30,7 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.progress import occasionally
-from raftcluster.internal.time_jumps import DAY_MS, check_today, is_large
+from raftcluster.internal.time_jumps import LARGE_JUMP_MS, check_today, describe_days
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
@@ -114,7 +114,7 @@ def restore(
         features: The features that the program supports. With None, only the library's own features are checked.
         outlet: The system log that gets the event of the restore, as for `Node.open`.
         today: Today's date as YYYY-MM-DD, which confirms this host's clock. Cluster time then begins at that clock,
-            even if the backup's time is more than three days earlier, or is later.
+            even if the backup has held mail and is days old, or if its time is later.
 
     Returns:
         The names and ids of the new cluster and its node.
@@ -132,8 +132,6 @@ def restore(
     wall = int(time.time() * 1000)
     if today is not None:
         check_today(today, wall)
-    elif is_large(age := wall - summary.cluster_time_ms):
-        progress(_describe_age(age))
     node = _own_name(summary, progress) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     before = firewall_record(listen, firewall, progress)
@@ -175,6 +173,8 @@ def restore(
             origin = attributed(["restored", former.facts.cluster_id, summary.index], author, node, reason)
             if today is not None:
                 state.set_time(wall, chosen)
+            elif state.doubts_clock(wall) or summary.cluster_time_ms > wall + LARGE_JUMP_MS:
+                progress(_describe_age(wall - summary.cluster_time_ms))
             state.found_cluster(genesis, origin, node_id, revision)
             state.reset_log()
             index = state.last[0] + 1
@@ -204,11 +204,11 @@ def _describe_age(age_ms: int) -> str:
     """Return the warning about a backup whose time is far from this host's clock."""
     if age_ms > 0:
         return (
-            f"warning: by this host's clock the backup is {age_ms / DAY_MS:.0f} days old; cluster time continues from "
+            f"warning: by this host's clock the backup is {describe_days(age_ms)} old; cluster time continues from "
             "the backup's until a second host joins, or you run `raftcluster members confirm-clock`"
         )
     return (
-        f"warning: the backup's cluster time is {-age_ms / DAY_MS:.0f} days ahead of this host's clock; "
+        f"warning: the backup's cluster time is {describe_days(age_ms)} ahead of this host's clock; "
         "if the clock is right, empty the directory and restore again with --today YYYY-MM-DD"
     )
 

@@ -6,6 +6,7 @@ are raised here are in `machine`.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -19,6 +20,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import milliseconds
 from raftcluster.internal.request_ids import draws_one_id, outside_once
+from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
@@ -43,7 +45,7 @@ from raftcluster.mail.quarantine.machine import (
 from raftcluster.mail.quarantine.proposals import cut, propose
 from raftcluster.mail.quarantine.release import Releaser, with_alone_advice
 from raftcluster.mail.quarantine.results import Details, Discarded, Listing, RecipientState, recipient_state, summarize
-from raftcluster.mail.quarantine.search.matching import to_terms
+from raftcluster.mail.quarantine.search.matching import Terms, to_terms
 from raftcluster.mail.quarantine.search.reading import END, skip_earlier
 from raftcluster.mail.quarantine.search.search import FoundMessage, Search, SearchPage, describe
 from raftcluster.mail.quarantine.search.selection import AddressPattern, ReleaseOutcome, SelectionPage, read_selected
@@ -223,6 +225,8 @@ class Quarantine:
         """
         start = to_ident(after) if after else b""
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
+        if since:
+            since -= self._lag_ms() / 1000
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
             position, is_reached = skip_earlier(tables, start, since * 1000) if since else (start, True)
@@ -277,11 +281,20 @@ class Quarantine:
             Rejected: An argument is invalid.
         """
         terms = to_terms(sender, recipient, address, subject, since, before, exact)
+        if since:
+            terms = terms._replace(since=terms.since - self._lag_ms())
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
+        return self._search(terms, cursor, limit, consistency)
+
+    asearch = twin(search)
+
+    def _search(self, terms: Terms, cursor: str, limit: int, consistency: Consistency) -> SearchPage:
         search = Search(self._host, self._open_here(), self.index, terms)
         return search.page(to_ident(cursor) if cursor else END, limit, consistency)
 
-    asearch = twin(search)
+    def _lag_ms(self) -> int:
+        """Return by how much cluster time is held back. The newest messages are dated that much too early."""
+        return unconfirmed_ms(self._host.query(NAME, lambda tables, now: now), time.time() * 1000)
 
     def describe(self, id: str) -> FoundMessage:
         """Return one message as `search` does: with its From header, its subject, and why it is held.
@@ -603,9 +616,10 @@ class Quarantine:
         recipients = AddressPattern(recipient, "recipient")
         if not (sender or recipient or since) and before is None:
             raise Rejected("nothing is selected", subject="selection", remedy="give a sender, a recipient or a time")
-        page = self.search(
-            cursor, sender=senders.search_term, recipient=recipients.search_term, since=since, before=before
-        )
+        terms = to_terms(senders.search_term, recipients.search_term, "", "", since, before, False)
+        if before is not None:  # A selection may be discarded, so it leaves out what only seems to be old.
+            terms = terms._replace(before=terms.before - self._lag_ms())
+        page = self._search(terms, cursor, QUARANTINE_PAGE, "local")
         selected = self._host.query(NAME, partial(read_selected, page.messages, senders, recipients))
         return SelectionPage(selected, page.next)
 

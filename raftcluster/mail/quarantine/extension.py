@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.extension import Extension, NodeContext, StreamService
 from raftcluster.internal import limits
+from raftcluster.internal.time_jumps import Perishable
+from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.alone import AloneReleases
@@ -21,6 +23,7 @@ from raftcluster.mail.quarantine.handing_back import RELEASE_STREAM
 from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
+from raftcluster.mail.quarantine.search.reading import read_next_to_expire
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.verification.report import VerificationReport
 
@@ -45,7 +48,7 @@ class HoldingSettings(NamedTuple):
     """The limit of held messages on this host, in bytes."""
 
 
-class QuarantineExtension(Extension):
+class QuarantineExtension(Extension, Perishable):
     """Has `quarantine` once it is open. Without `holding`, the embedding program keeps the messages."""
 
     name = "quarantine"
@@ -63,6 +66,11 @@ class QuarantineExtension(Extension):
         self._message_files = MessageFiles(FOLDER)
         self.recorded_files = (self._message_files,)
         self._former_mail: FormerMail | None = None
+
+    def lifetime_ms(self, tables_of: Callable[[str], ReadTables]) -> int | None:
+        """See `Perishable`."""
+        message = read_next_to_expire(tables_of(NAME))
+        return None if message is None else message.expires - message.captured
 
     def open(self, context: NodeContext) -> None:
         self._host = context.host

@@ -13,6 +13,7 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster import Node, Rejected, Service
 from raftcluster.cli.main import main
+from raftcluster.objects import Dict, Queue
 from tests.mail.quarantine.test_backup import HOLDING, address, hold, message
 from tests.support.clusters import joined
 from tests.support.commands import run
@@ -187,3 +188,73 @@ def test_a_restore_brings_back_a_time_that_is_far_ahead(host: Path, set_day: Set
         assert held(node) == {"old", "ahead", "new"}
         eventually(lambda: check(node) == "pass")
         node.verify().check()
+
+
+class Quotas(Dict[str, int], name="quotas"): ...
+
+
+class Jobs(Queue[str], name="jobs"): ...
+
+
+@pytest.mark.parametrize("mail", [False, True])
+def test_a_single_node_without_held_mail_believes_its_clock(tmp_path: Path, set_day: SetDay, mail: bool) -> None:
+    raftcluster.init(tmp_path / "data", cluster="demo", node="host1", listen=address(), mail=mail)
+    for day in (0, 1, 5, 6, 40):
+        set_day(day)
+        with Node.open(tmp_path / "data", machines=[Quotas(), Jobs()]) as node:
+            assert Quotas(node).get("anna") is None
+            if day:
+                Jobs(node).acknowledge(Jobs(node).take(lifetime=60).id)
+            Quotas(node).set("anna", 100, ttl=3600)
+            Jobs(node).schedule("next", delay=3600)
+
+
+def test_each_start_tells_of_held_back_time_until_no_mail_is_left(host: Path, set_day: SetDay, caplog) -> None:
+    set_day(10)
+    for _ in range(2):
+        caplog.clear()
+        Node.open(host, **HOLDING).close()
+        assert "cluster time is held back by 10 days" in caplog.text
+    with Node.open(host, **HOLDING) as node:
+        node.quarantine.discard(node.quarantine.list().messages[0].id)
+        eventually(lambda: days_behind(node) == 0)
+
+
+def test_mail_that_only_the_log_has_after_a_crash_counts_as_held(tmp_path: Path, set_day: SetDay) -> None:
+    raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address())
+    with Node.open(tmp_path / "mx1", **HOLDING) as node:
+        hold(node, message("last"))
+        node._runtime.post(lambda: 1 / 0)  # The node stops without a checkpoint.
+        eventually(lambda: node.failure)
+    set_day(40)
+    with Node.open(tmp_path / "mx1", **HOLDING) as node:
+        assert held(node) == {"last"}
+
+
+def test_a_clock_that_is_ahead_by_a_short_retention_deletes_nothing(host: Path, set_day: SetDay) -> None:
+    with Node.open(host, **HOLDING) as node:
+        node.quarantine.configure({"retention": "2d"})
+        assert held(node) == {"old"}
+    set_day(2.1)
+    with Node.open(host, **HOLDING) as node:
+        assert held(node) == {"old"}
+        eventually(lambda: "2 days behind" in alarm(node))
+        set_day(0)
+        assert days_behind(node) == 0
+
+
+def test_a_time_that_was_believed_and_is_two_days_ahead_raises_the_alarm(host: Path, set_day: SetDay) -> None:
+    set_day(2)
+    with Node.open(host, **HOLDING) as node:
+        set_day(0)
+        eventually(lambda: "2 days ahead" in alarm(node))
+
+
+def test_while_time_is_held_back_new_mail_is_found_and_not_taken_for_old(host: Path, set_day: SetDay) -> None:
+    set_day(10)
+    with Node.open(host, **HOLDING) as node:
+        new = hold(node, message("new"))
+        an_hour_ago = time.time() - 3_600
+        assert new in [each.id for each in node.quarantine.list(since=an_hour_ago).messages]
+        assert new in [each.id for each in node.quarantine.search(since=an_hour_ago).messages]
+        assert new not in [each.id for each in node.quarantine.select(before=an_hour_ago).messages]

@@ -12,9 +12,11 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, header_end, read_headers
 from raftcluster.mail.quarantine.machine import (
+    EXPIRIES,
     ID_BYTES,
     NAME,
     STATES,
@@ -79,6 +81,14 @@ def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, Held
         records = host.query(NAME, partial(_read_records, ids[position : position + _RECORDS]))
         yield from records
         position += len(records)
+
+
+def read_next_to_expire(tables: ReadTables) -> MessageState | None:
+    """Return the state of the message that expires first, or None if no message is held."""
+    for key, _ in tables.scan(EXPIRIES, limit=1):
+        if (row := tables.get(STATES, key[NUMBER.size :])) is not None:
+            return MessageState.of(row)
+    return None
 
 
 def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes, bool]:
