@@ -5,9 +5,11 @@ from __future__ import annotations
 import time
 
 from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.releases import NodeTooOld
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal.arguments import check_deadline
+from raftcluster.internal.request_ids import upcoming_id
 
 
 class Preparation:
@@ -36,6 +38,14 @@ class Preparation:
             if self.deadline is not None:
                 self.deadline = max(self.deadline - (time.monotonic() - started), 0.001)
         return result
+
+    def is_repetition(self) -> bool:
+        """Return True if the node keeps a result for the prepared call: see `internal.repetitions`."""
+        ident = upcoming_id()
+        try:
+            return ident is not None and bool(self.read("has_result", ident=ident))
+        except NodeTooOld:
+            return False
 
     def with_time_left(self, arguments: dict[str, Value]) -> dict[str, Value]:
         """Return the arguments of the prepared call, with what is left of its deadline."""

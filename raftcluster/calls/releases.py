@@ -64,7 +64,7 @@ RELEASES: Final = (
             "propose": ["caller"],
         },
     ),
-    Additions("0.5", minor=4, calls=[], arguments={"config.problem": ["applied"]}),
+    Additions("0.5", minor=4, calls=["has_result"], arguments={"config.problem": ["applied"]}),
 )
 MINOR: Final = RELEASES[-1].minor
 

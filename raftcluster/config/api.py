@@ -59,6 +59,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
+from raftcluster.internal.repetitions import is_repetition
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
@@ -98,6 +99,7 @@ class Config:
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host), confirm)
         self.worker_problems = WorkerProblems(self._on_worker_progress)  # The call `config.problem` fills this.
+        self._is_repetition = partial(is_repetition, host)  # The shared files and the sockets ask this, too.
         self.local = LocalConfig(local)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
@@ -201,12 +203,20 @@ class Config:
         if deadline is None:
             deadline = default_deadline(sum(map(len, packed.values())))
         end = started + deadline
-        compared = self._compared(conditions)
         check_note(author, reason)
-        check_schemas(self._host, wanted)
-        self._typed.check(wanted, partial(read_values, self._host), partial(self._read_overrides, end))
+        conditions = list(conditions)  # An iterator would be empty in the second round.
         while True:
-            sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
+            try:
+                compared = self._compared(conditions)
+                check_schemas(self._host, wanted)
+                self._typed.check(wanted, partial(read_values, self._host), partial(self._read_overrides, end))
+                sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
+            except Rejected:
+                if not self._is_repetition():
+                    raise
+                # An empty transaction gets the first result, and can change nothing.
+                compared = []
+                sent = []
             command = ["transact", compared, sent, author, reason, self._host.name]
             try:
                 return int(self._host.propose(NAME, command, deadline=_time_left(end)))

@@ -24,9 +24,10 @@ from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions, read_changed
 from raftcluster.config.registration import register_schema
-from raftcluster.config.rules import KINDS, check_prefix, check_revision, override
+from raftcluster.config.rules import KINDS, InvalidValue, check_prefix, check_revision, override
 from raftcluster.config.typed_settings import read_values
 from raftcluster.errors import MissingPrivilege
+from raftcluster.internal.request_ids import check_request_id
 from raftcluster.internal.waiting.aio import twin
 
 CALLS: Final = CallTable(KINDS)
@@ -48,6 +49,14 @@ def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None
         check_revision(applied)
     node.config.worker_problems.note(time.monotonic(), str(worker), str(problem), applied)
 
+
+def _has_result(node: Any, *, ident: bytes) -> bool:
+    """Return True if the node keeps the result of a command with this request id."""
+    check_request_id(ident)
+    return bool(node.config._is_repetition(ident))  # noqa: SLF001
+
+
+CALLS.add(Call("has_result", api=_has_result, run=_has_result, is_brief=True, right="change"))
 
 # These serve the methods of `worker.WorkerConfig`.
 CALLS.add(Call("config.schema", api=Config.register, run=register_schema))
@@ -93,7 +102,11 @@ class RemoteConfig(ApiPart):
             key = arguments["key"] if arguments.get("node") is None else override(arguments["node"], arguments["key"])
             changes = [["set", key, arguments["value"]] if "value" in arguments else ["delete", key]]
         preparation = Preparation(self._client, arguments.get("deadline"))
-        self._check_types(changes, preparation)
+        try:
+            self._check_types(changes, preparation)
+        except InvalidValue:
+            if not preparation.is_repetition():
+                raise
         if arguments.get("deadline") is None and self._client.timeout is None:
             with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
                 return {**arguments, "deadline": default_deadline(len(pack(arguments))) / NODE_SHARE}

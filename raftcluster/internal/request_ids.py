@@ -37,16 +37,25 @@ class _Ids:
         self.is_open = True
         self._id_at = id_at
         self._numbers = count(1)
+        self._drawn = 0
         self._process = os.getpid()
         self._is_of_program = is_of_program
         self._first_caller: object = None
 
     def draw(self) -> bytes | None:
-        if not self.is_open or os.getpid() != self._process:
+        if not self._is_usable():
             return None
         if self._is_of_program:
             self._warn_of_second_caller()
-        return self._id_at(next(self._numbers))
+        number = next(self._numbers)
+        self._drawn = number
+        return self._id_at(number)
+
+    def upcoming(self) -> bytes | None:
+        return self._id_at(self._drawn + 1) if self._is_usable() else None
+
+    def _is_usable(self) -> bool:
+        return self.is_open and os.getpid() == self._process
 
     def _warn_of_second_caller(self) -> None:
         caller = current_caller()
@@ -222,6 +231,12 @@ def check_request_id(given: object) -> None:
         remedy = f"make one with uuid4() or os.urandom({ID_BYTES}), and keep it for the retry"
     found = f"{len(given)} bytes" if type(given) is bytes else f"of type {type(given).__name__}"
     raise Rejected(f"a request id has {ID_BYTES} bytes, and this one is {found}", subject="request id", remedy=remedy)
+
+
+def upcoming_id() -> bytes | None:
+    """Return the id that the next command will draw, without using it up. Outside `once` it is None."""
+    ids = _ids.get()
+    return None if ids is None else ids.upcoming()
 
 
 def request_id(chosen: bytes | None) -> bytes | None:

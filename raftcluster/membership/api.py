@@ -18,6 +18,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
+from raftcluster.internal.repetitions import is_repetition
 from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership import audit_trail, roles
@@ -165,6 +166,8 @@ class Members:
             Rejected: Another member has the name (code `name-taken`), the name is invalid (`bad-name`), or a member
                 runs a version without this method (`feature-missing`).
         """
+        if self._is_done_already():
+            return self.get(new)
         member = self.get(old)
         name = plain_name(new)
         if name != member.name:
@@ -427,6 +430,11 @@ class Members:
             Unavailable: The removal is not done within `wait_s` seconds. It is decided then, and the leader goes on
                 with it.
         """
+        namesakes = [
+            each for each in read(self._host).members.values() if plain_name(name) in (each.name, each.node_id)
+        ]
+        if namesakes and all(each.role == "removed" for each in namesakes) and self._is_done_already():
+            return max(namesakes, key=lambda member: member.generation)
         member = self.get(name)
         self._check_removal(member)
         if not force and self._quorum is not None and member.node_id in self._quorum().up:
@@ -447,6 +455,13 @@ class Members:
         return member
 
     aremove = twin(remove)
+
+    def _is_done_already(self) -> bool:
+        """Return True if an earlier attempt of this call has succeeded inside `once`. Raise its error, if any."""
+        if not is_repetition(self._host):
+            return False
+        self._host.propose(MACHINE, ["mark"])  # Any command gets the first result, and this one changes nothing.
+        return True
 
     def _check_removal(self, member: Member) -> None:
         """Raise `Rejected` if the others cannot decide or endorse without this member."""

@@ -249,7 +249,7 @@ def test_the_ids_end_with_the_block(host: Host, name: str) -> None:
 def test_a_call_keeps_its_id_if_its_task_leaves_the_block_first(cluster: Cluster, name: str, monkeypatch) -> None:
     config = cluster[0].config
     left = threading.Event()
-    monkeypatch.setattr(config._typed, "check", lambda changes: left.wait())
+    monkeypatch.setattr(config._typed, "check", lambda *_: left.wait())
 
     async def attempt() -> None:
         with suppress(TimeoutError), once(name):

@@ -25,7 +25,7 @@ RIGHTS = {
     "read change": """status.watch members.facts members.features members.list members.get members.preferred
         backups.status certs.show certs.progress""",
     "change workers": """config.local.get config.local.keys config.get config.effective config.entry config.keys
-        config.set config.delete config.transact config.rollback config.revision_at config.log config.history
+        config.set config.delete config.transact config.rollback config.revision_at config.log config.history has_result
         config.diff config.at config.verify config.schemas config.watch notifications.publish notifications.acknowledge
         notifications.advance notifications.seek notifications.forget greylist.lists.add greylist.lists.add_all
         greylist.lists.remove greylist.lists.show greylist.lists.test greylist.lists.changes greylist.lists.revision

@@ -157,6 +157,8 @@ class SharedFiles:
         if node is not None and node not in (members := [each["name"] for each in self._overview()["members"]]):
             raise Rejected(f"{node} is no member", subject=node, remedy=f"the members are {', '.join(members)}")
         entry = self._config.entry(key, consistency="linearizable")
+        if revision := self._first_revision():
+            return FileChange(revision, True)
         if expect_revision not in (None, entry.revision if entry else 0):
             raise RevisionMismatch(f"{name} was changed meanwhile", subject=name, remedy="begin with its new text")
         before = None
@@ -222,6 +224,8 @@ class SharedFiles:
         """
         key = PREFIX + name  # Any name, so that a key of `config set` can be removed.
         if self._config.entry(key if node is None else override(node, key), consistency="linearizable") is None:
+            if revision := self._first_revision():
+                return revision
             raise _no_file(name, f" of {node}" if node else " of all hosts")
         return self._config.delete(key, node=node, reason=reason, author=author)
 
@@ -252,12 +256,17 @@ class SharedFiles:
             Rejected: There is no such file, or the history does not reach back to `revision`.
         """
         found = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
-        if not found:
+        made = self._first_revision()
+        if not found and not made:
             if name and all(each.name != name for each in self.stored()):
                 raise _no_file(name)
             return []
-        made = self._config.transact(*reversal(found), reason=reason, author=author)
+        made = made or self._config.transact(*reversal(found), reason=reason, author=author)
         return [_row(each) for each in self._config.log(limit=1, before=made + 1)]
+
+    def _first_revision(self) -> int:
+        """Return the revision that an earlier attempt of this call has made inside `once`, or else 0."""
+        return self._config.transact([], []) if self._config._is_repetition() else 0  # noqa: SLF001
 
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS

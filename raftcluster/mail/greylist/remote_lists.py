@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.preparation import Preparation
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.lists import file_import
 from raftcluster.mail.greylist.lists.api import GreylistLists
@@ -44,3 +45,6 @@ class RemoteLists(ApiPart):
     aload = twin(file_import.load)
     drop = file_import.drop
     adrop = twin(file_import.drop)
+
+    def _is_repetition(self) -> bool:
+        return Preparation(self._client, None).is_repetition()

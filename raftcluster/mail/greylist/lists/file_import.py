@@ -124,7 +124,7 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
         Rejected: No file was imported under this name.
     """
     previous, before = download(self, name)
-    if not previous:
+    if not previous and not self._is_repetition():
         raise Rejected(f"no file was imported as {name}", subject=name, remedy="`greylist lists files` shows the names")
     return replace(self, name, previous, before, {}, author, reason)
 
