@@ -209,6 +209,15 @@ def read_configuration(directory: str | os.PathLike[str] | None = None) -> Confi
         raise
 
 
+def is_missing(path: str | Path) -> bool:
+    """Tell whether a file surely does not exist. One that this user may not look for can be there for Postfix."""
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
+
+
 def change_times(directory: Path) -> list[int] | None:
     """Return when main.cf and master.cf last got another content, owner or mode, or None if one is missing."""
     try:
@@ -287,6 +296,8 @@ def split_entry(kind: str, line: str) -> tuple[str, str]:
     """Return the key and the value in a logical line of a table of this type. `if` and `endif` have no value."""
     if kind in ("cidr", "pcre", "regexp") and re.match(r"(?:end)?if\b", line, re.IGNORECASE):
         return line, ""
+    if kind in ("cidr", "pcre", "regexp"):
+        line = re.sub(r"^!\s+", "!", line)  # Postfix allows space between a negation and its pattern.
     key = (kind in ("pcre", "regexp") and _PATTERN.match(line)) or _KEY.match(line)
     assert key is not None  # The last pattern also matches the empty text.
     return key[0], line[key.end() :].strip()

@@ -370,6 +370,7 @@ def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
         ASK.removesuffix("}"),
         ASK.replace("DUNNO", "DEFER_IF_PERMIT try later"),
         ASK.replace("timeout", "timout"),
+        ASK.replace("127.0.0.1:10023", "localhost"),
         f"{ASK} # greylisting",
         f"{ASK}, check_client_access",
         f"check_client_access hsah:/etc/access, {ASK}",
@@ -379,6 +380,11 @@ def test_a_typing_error_that_stops_mail_is_an_error_of_the_nodes_own_check(misty
     Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {mistyped}")
     first, *_ = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
     assert (first.level, first.setting) == ("error", RECIPIENTS)
+
+
+def test_a_policy_service_without_a_host_is_on_localhost(tmp_path):
+    asks = f"check_policy_service inet:12340, {ASK.replace('127.0.0.1:', '')}"
+    assert Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {asks}").findings(*POLICY) == []
 
 
 def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):

@@ -7,14 +7,13 @@ look-up reaches the line.
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import Final
 
 from raftcluster.mail.files.entries import read_entries
-from raftcluster.mail.postconf import Configuration, split_entry, split_list
+from raftcluster.mail.postconf import Configuration, is_missing, split_entry, split_list
 from raftcluster.mail.restriction_names import NEWEST_POSTFIX, is_action
 
 _OF_NETWORKS: Final = ("networks", "_hosts", "_clients", "_exceptions", "_exclusions", "debug_peer_list")
@@ -41,7 +40,7 @@ def _pattern_fault(configuration: Configuration, pattern: str) -> str:
     if not pattern:
         return "must be followed by what it excludes, without a space"
     if pattern.startswith("/"):
-        return "" if os.path.exists(pattern) else "begins with a slash, but is not the name of a file"
+        return "begins with a slash, but is not the name of a file" if is_missing(pattern) else ""
     if ":" in pattern and not pattern.startswith("[") and pattern.partition(":")[0] not in configuration.table_types:
         return "has a colon, but is not a table; an IPv6 address needs brackets, as in [2001:db8::]/32"
     return ""

@@ -14,7 +14,7 @@ from typing import Final, Literal
 from raftcluster.errors import Rejected
 from raftcluster.mail.files.content import PATTERNS, is_name
 from raftcluster.mail.files.fitness import unusable_lines
-from raftcluster.mail.postconf import Configuration, Finding, MasterService
+from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, split_list
 
 CHANGED: Final = "changed"
 """This empty table is replaced after each file that Postfix reads without an index.
@@ -60,6 +60,8 @@ class Use:
     """The type of the table. It is empty for a plain list, such as a file of domains."""
     name: str
     is_proxied: bool
+    is_piped: bool = False
+    """True if a `pipemap` takes the table's values as keys for its next table, so that the setting never sees them."""
 
     @property
     def parameter(self) -> str:
@@ -127,9 +129,20 @@ def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
                 target = Path(os.path.realpath(path + ending))
                 if target.is_relative_to(real):
                     name = str(target.relative_to(real)).removesuffix(ending)
-                    uses.append(Use(setting, configuration.opened_type(kind), name, is_proxied=bool(proxy)))
+                    is_piped = path in _piped_files(value)
+                    uses.append(Use(setting, configuration.opened_type(kind), name, bool(proxy), is_piped))
                     break
     return uses
+
+
+def _piped_files(value: str) -> list[str]:
+    """Return the paths of the tables in a setting's value that stand in a `pipemap`, but not at its end."""
+    paths = []
+    for start in re.finditer(r"pipemap:(?=\{)", value):
+        in_braces, *_ = split_list(value[start.end() :])
+        for table in split_list(in_braces[1:].rstrip("}"))[:-1]:
+            paths += [path for _, _, path in _TABLE.findall(table)]
+    return paths
 
 
 def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path) -> FileFinding | None:
@@ -196,7 +209,9 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
 def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str) -> None:
     """Raise `Rejected` if one of the settings that name this file cannot use a line of the text."""
     for use in uses:
-        for fault in unusable_lines(configuration, use.parameter, use.type, text) if use.name == name else ():
+        if use.name != name or use.is_piped:
+            continue
+        for fault in unusable_lines(configuration, use.parameter, use.type, text):
             remedy = f"correct the line; with it, Postfix's {use.setting} would defer mail"
             raise Rejected(f"{name}, {fault}", subject=name, remedy=remedy)
 
@@ -238,15 +253,6 @@ def _readers(configuration: Configuration, parameter: str) -> tuple[str, ...]:
     if parameter in configuration.classes():
         return ("smtpd",)
     return next((daemons for pattern, daemons in _READERS.items() if re.fullmatch(pattern, parameter)), ())
-
-
-def is_missing(path: str | Path) -> bool:
-    """Tell whether a file surely does not exist. One that this user may not look for can be there for Postfix."""
-    try:
-        os.stat(path)
-    except OSError as error:
-        return isinstance(error, FileNotFoundError | NotADirectoryError)
-    return False
 
 
 def _similar_name(name: str, folder: Path) -> str | None:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, Literal
 
 from raftcluster.internal.thread_pool import ThreadPool
-from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses, is_missing
-from raftcluster.mail.postconf import Configuration, Finding, MasterService, look_up, read_configuration
+from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
+from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
 from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, relaying
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
@@ -200,8 +200,8 @@ class _Examiner:
                 if asked.startswith("unix:"):
                     path = asked.replace("unix:/", "unix:") if server.is_chrooted else asked
                     probes.connect(policy_services.socket_path(self._configuration, path))
-                elif probes.is_on_this_host(to_endpoint(asked)):
-                    probes.connect(to_endpoint(asked))
+                elif probes.is_on_this_host(policy_services.endpoint(asked)):
+                    probes.connect(policy_services.endpoint(asked))
                 else:
                     self._unjudged.append(f"The policy service {asked} may be on another host, and was not tried.")
                     continue

@@ -14,7 +14,7 @@ from raftcluster.mail.postconf import Configuration, MasterService, split_list
 from raftcluster.mail.postfix.relaying import ending
 from raftcluster.mail.postfix.restrictions import Restriction, all_restrictions, lists_at_rcpt, restrictions
 from raftcluster.mail.postfix.table_text import read_entries, without_braces
-from raftcluster.mail.postfix.use import to_endpoint
+from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 ASK: Final = "check_policy_service"
 MOVE_IN: Final = "replace it with `raftcluster greylist move-in`, or correct the address if the node had it before"
@@ -59,8 +59,14 @@ def addresses_in(table: str) -> list[str]:
 def is_server(configuration: Configuration, asked: str, policy: str) -> bool:
     """Return True if the address `asked`, as Postfix has it, leads to the policy server at `policy`."""
     if not policy.startswith("unix:"):
-        return asked.startswith("inet:") and to_endpoint(policy).accepts(to_endpoint(asked))
+        return asked.startswith("inet:") and to_endpoint(policy).accepts(endpoint(asked))
     return asked.startswith("unix:") and socket_path(configuration, asked) == socket_path(configuration, policy)
+
+
+def endpoint(asked: str) -> Endpoint:
+    """Return where Postfix connects for `inet:HOST:PORT`. Without a host, that is localhost."""
+    host, port = to_endpoint(asked)
+    return Endpoint(host or "localhost", port)
 
 
 def socket_path(configuration: Configuration, asked: str) -> Path:

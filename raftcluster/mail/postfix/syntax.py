@@ -110,7 +110,7 @@ def _argument_fault(configuration: Configuration, restriction: Restriction) -> s
 
 def _policy_fault(argument: str) -> str:
     address = policy_services.address(argument)
-    if not re.fullmatch(r"inet:.*:[\w-]+|(?:unix|local):.+", address):
+    if not re.fullmatch(r"inet:.*:[\w-]+|inet:[0-9]+|(?:unix|local):.+", address):
         return f"`{address}` is neither inet:HOST:PORT nor unix:PATH"
     for name, value in policy_services.attributes(argument).items():
         if value is None:

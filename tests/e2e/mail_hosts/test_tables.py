@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from raftcluster import Rejected
 from raftcluster.mail.files.content import pack
+from raftcluster.mail.files.fitness import unusable_lines
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import check_tables
 from raftcluster.mail.files.writer import FilesNotWritten, Writer
@@ -166,6 +168,40 @@ def test_a_host_keeps_its_file_if_the_setting_that_names_it_cannot_use_the_new_o
     with pytest.raises(FilesNotWritten, match=r"line 2: .* would defer mail"):
         host.write({name: f"# a change\n{bad}".encode()})
     assert (host.shared / name).read_text() == f"{good}\n"
+
+
+@pytest.mark.parametrize(("kind", "line"), [("cidr", b"! 10.0.0.0/8 REJECT"), ("regexp", b"! /^10/ REJECT")])
+def test_a_space_may_follow_the_negation_of_a_pattern(host, kind, line):
+    host.configure(f"smtpd_client_restrictions = check_client_access {kind}:$shared/a.{kind}")
+    host.write({f"a.{kind}": b"# empty"})
+    host.write({f"a.{kind}": line})
+    assert host.look_up(f"{kind}:a.{kind}", b"192.0.2.1") == b"REJECT"
+
+
+def test_only_the_last_table_of_a_pipemap_must_have_actions(host):
+    table = f"pipemap:{{ cidr:{host.shared}/groups.cidr, texthash:{host.shared}/actions.table }}"
+    host.configure(f"smtpd_client_restrictions = check_client_access {table}")
+    files = {"groups.cidr": b"192.0.2.0/24 partner", "actions.table": b"partner OK"}
+    host.write(dict.fromkeys(files, b"# empty"))
+    host.write(files)
+    assert host.look_up(table, b"192.0.2.1") == b"OK"
+    with pytest.raises(FilesNotWritten, match="would defer mail"):
+        host.write(files | {"actions.table": b"partner DUNO"})
+
+
+def test_a_list_may_include_a_file_that_only_postfix_can_reach(host):
+    """Postfix opens its lists as root, whereas the node runs as a user of its own."""
+    (host.home / "private").mkdir(mode=0o700)
+    included = host.home / "private/networks"
+    configuration = read_configuration()
+    assert list(unusable_lines(configuration, "mynetworks", "", str(included)))
+    included.write_text("192.0.2.0/24\n")
+    os.seteuid(pwd.getpwnam("nobody").pw_uid)
+    try:
+        faults = list(unusable_lines(configuration, "mynetworks", "", str(included)))
+    finally:
+        os.seteuid(0)
+    assert faults == []
 
 
 def test_hash_is_the_default_type_where_postfix_redirects_it(host):
