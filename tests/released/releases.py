@@ -32,18 +32,23 @@ def recorded_file(release: str, name: str) -> Path:
     return Path(__file__).parent / release / name
 
 
-def install(release: str, folder: Path) -> Path:
-    """Install the release in place in `folder`, without the C extension.
-
-    Return the PYTHONPATH for a program that is to run under that release.
-    """
-    command = ["git", "-c", "safe.directory=*", "archive", release]
+def extract(release: str, folder: Path, *paths: str) -> None:
+    """Put these files and folders of the release into `folder`. Without `paths`, that is the whole release."""
+    command = ["git", "-c", "safe.directory=*", "archive", release, *paths]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, (
         f"the release {release} is not in the history of {ROOT} ({archive.stderr.decode().strip()}): "
         "use a full clone, or git fetch --unshallow"
     )
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+
+
+def install(release: str, folder: Path) -> Path:
+    """Install the release in place in `folder`, without the C extension.
+
+    Return the PYTHONPATH for a program that is to run under that release.
+    """
+    extract(release, folder)
     for each in ("tests/released", "tests/support"):  # The programs that run under it are those of this checkout.
         shutil.copytree(ROOT / each, folder / each, dirs_exist_ok=True)
     # Without metadata of its own, it would find the version and the entry points of this checkout.

@@ -1,0 +1,34 @@
+"""The quick part of tests/released/programs: released programs do on this checkout's library what they did."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.released.programs import own_tests
+from tests.released.programs.keeping_data import PROGRAMS
+from tests.released.programs.pauses import assert_same_output
+from tests.released.releases import install
+
+CHANGED_SINCE = {
+    "accac3a": [
+        "test_embedding.py::test_the_mail_features_are_used",
+        "test_examples.py::test_milter_greylists_and_marks",
+        "test_examples.py::test_smtpd_has_the_client_come_back_and_follows_the_configuration",
+        "test_objects_guide.py::test_the_list",
+        "test_objects_guide.py::test_the_ready_made_objects",
+        "test_objects_guide.py::test_the_type_of_a_field_changes_while_the_cluster_runs",
+        "test_queue_guide.py::test_a_job_is_ignored_only_while_the_same_job_waits",
+    ],
+}
+"""A release's tests of the programs that were changed or dropped after it. Today's tests/examples runs the others."""
+
+
+@pytest.mark.parametrize("release", CHANGED_SINCE)
+def test_former_programs_pass_the_tests_of_their_release(release: str, tmp_path: Path) -> None:
+    own_tests.assert_pass(release, tmp_path, *(f"tests/examples/{test}" for test in CHANGED_SINCE[release]))
+
+
+def test_rows_expire_and_jobs_fall_due_during_pauses(tmp_path: Path) -> None:
+    assert_same_output(PROGRAMS["objects"], install("accac3a", tmp_path), tmp_path / "program")

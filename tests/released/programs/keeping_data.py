@@ -1,0 +1,207 @@
+"""The released examples and programs of the manual that keep data from one run to the next."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import smtplib
+import socket
+import textwrap
+import uuid
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import httpx
+
+from tests.released.programs.pauses import SECONDS, Computer, Program
+from tests.support.children import Child
+from tests.support.helpers import eventually
+
+INIT = "raftcluster -C data init --name demo --node mx1 --listen 127.0.0.1:9777 --no-firewall"
+
+
+def example(name: str, released: Path) -> dict[str, str]:
+    return {name: (released / "examples" / name).read_text()}
+
+
+def blocks(released: Path, *parts: str) -> str:
+    """Return, for each of `parts` in turn, the one block of Python in a release's manual that contains it."""
+    manual = "".join(page.read_text() for page in released.glob("docs/python/*.md"))
+    sources = set(re.findall(r"^```python\n(.*?)^```", manual, re.MULTILINE | re.DOTALL))
+    text = ""
+    for part in parts:
+        (source,) = [each for each in sources if part in each]
+        text += source
+    return text
+
+
+def make_secret(computer: Computer) -> None:
+    file = computer.folder / "secret"
+    file.touch(mode=0o600)
+    file.write_text(secrets.token_hex(32))
+
+
+def connect(server: Child, port: int) -> socket.socket:
+    """Return a connection to the server as soon as it listens."""
+
+    def attempt() -> socket.socket | None:
+        assert server.alive()
+        with suppress(ConnectionRefusedError):
+            return socket.create_connection(("127.0.0.1", port), timeout=SECONDS)
+        return None
+
+    return eventually(attempt, SECONDS, f"{server.name} listens")
+
+
+def single_node(released: Path) -> dict[str, str]:
+    return {"main.py": blocks(released, "class Starts(")}
+
+
+def run_main(computer: Computer) -> list[str]:
+    return computer.run("python main.py")
+
+
+WITH_OBJECTS = """
+import raftcluster
+
+if raftcluster.existing_node("data") is None:
+    raftcluster.init("data", cluster="demo", node="host1", listen="127.0.0.1:9777", mail=False)
+with raftcluster.Node.open("data", machines=[Limits(), Users(), Blocked(), Scans()]) as node:
+    print(Limits(node).take("anna", 10), list(Users(node)), list(Blocked(node)))
+    while delivery := Scans(node).take():
+        print(delivery.item)
+        Scans(node).acknowledge(delivery.id)
+"""
+"""This opens the `node` that the manual's fragments need, and prints what their last run has left."""
+
+
+def objects(released: Path) -> dict[str, str]:
+    classes = blocks(released, "class OverLimit(", "class Users(", "class Blocked(", "class Scans(")
+    calls = blocks(released, "users = Users(node)", '"guest", User(', "= Blocked(node)", "= Scans(node)")
+    return {"main.py": classes + WITH_OBJECTS + textwrap.indent(calls, "    ")}
+
+
+def product(released: Path) -> dict[str, str]:
+    creation = blocks(released, "PRODUCT = ")
+    constants, _, _ = creation.partition("raftcluster.init(")
+    return {"create.py": creation, "main.py": constants + blocks(released, "member.role)", "node.on_leader(")}
+
+
+def use_product(computer: Computer) -> list[str]:
+    if computer.is_new:
+        computer.run("python create.py")
+    return run_main(computer)
+
+
+def watchdog(released: Path) -> dict[str, str]:
+    return {
+        **example("watchdog.py", released),
+        "create.py": blocks(released, 'raftcluster.init("/var/lib/jobs"').partition("\nwith ")[0],
+        "main.py": OVERDUE + blocks(released, "# The job's process."),
+    }
+
+
+OVERDUE = """
+import raftcluster
+from watchdog import Jobs, Watchdog
+
+with raftcluster.Node.open("/var/lib/jobs", extensions=[Watchdog]) as node:
+    print(list(Jobs(node).overdue()))
+"""
+"""The manual's program prints nothing, so this prints the jobs that have become late since its last run."""
+
+
+def web_application(released: Path) -> dict[str, str]:
+    return {
+        "visits.py": blocks(released, 'class Visits(Counter, name="visits"): ...'),
+        "run_node.py": blocks(released, "signal.pause()"),
+        "shop.py": blocks(released, "def application("),
+        "main.py": "import shop\nprint(shop.application({}, lambda *_: None)[0].decode(), end='')",
+    }
+
+
+def visit(computer: Computer) -> list[str]:
+    return [computer.start("python run_node.py").line(SECONDS), *run_main(computer)]
+
+
+def tutorial(released: Path) -> dict[str, str]:
+    return {"limits.py": blocks(released, "class OverLimit("), "host.py": blocks(released, "for line in sys.stdin")}
+
+
+def type_into_three_hosts(computer: Computer) -> list[str]:
+    if computer.is_new:
+        make_secret(computer)
+    hosts = [computer.start(f"python host.py {name}") for name in ("mx1", "mx2", "mx3")]
+    printed = [host.line(SECONDS) for host in hosts]
+    for host in hosts:
+        host.tell("anna 30")
+        printed.append(host.line(SECONDS))
+    return printed
+
+
+def add_to_group(computer: Computer) -> list[str]:
+    if computer.is_new:
+        computer.run(INIT)
+    return computer.run(f"python groups.py data add staff day{computer.seconds_ahead // 86_400}")
+
+
+def send_to_two_recipients(computer: Computer) -> list[str]:
+    if computer.is_new:
+        computer.run(INIT)
+    server = computer.start("python recipient_limit.py data serve --workers 1")
+    printed = []
+    with connect(server, computer.ports["10031"]) as connection, connection.makefile() as answers:
+        if computer.is_new:
+            computer.run("python recipient_limit.py data set-limit anna 1")
+        for _ in range(2):
+            connection.sendall(b"protocol_state=RCPT\nsasl_username=anna\n\n")
+            printed.append(answers.readline().strip())
+            answers.readline()
+    return printed
+
+
+def offer_mail(computer: Computer) -> list[str]:
+    if computer.is_new:
+        computer.run(INIT)
+    computer.start("raftcluster -C data serve --policy inet:127.0.0.1:10031 --workers workers.sock").line(SECONDS)
+    computer.run("raftcluster -C data config set smtpd/largest 1000")
+    computer.start("python smtpd.py workers.sock 127.0.0.1:10025 maildir").line(SECONDS)
+    with smtplib.SMTP("127.0.0.1", computer.ports["10025"], "client.test", timeout=SECONDS) as smtp:
+        smtp.ehlo()
+        smtp.mail("a@example.net")
+        code, _ = smtp.rcpt("box@example.test")
+    return [str(code)]
+
+
+def order_from_closed_warehouse(computer: Computer) -> list[str]:
+    """Order an article that cannot be shipped, and return the number of open orders."""
+    if computer.is_new:
+        make_secret(computer)
+    options = "--peers web1=127.0.0.1:9771 --port 8001 --warehouse http://127.0.0.1:9000 --retry 600 --takeover 600"
+    port = computer.ports["8001"]
+    connect(computer.start(f"python web_service.py web1 {options}"), port).close()
+    with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=SECONDS, trust_env=False) as shop:
+        shop.post("/orders", json={"id": str(uuid.uuid4()), "article": "tea"}).raise_for_status()
+        return [shop.get("/orders/count").text]
+
+
+_LEFT_BY_OBJECTS = ["90 ['anna'] ['192.0.2.2']", "urgent.pdf", "nightly.pdf", "broken.pdf"]
+_ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last hour, try again later"]
+
+PROGRAMS = {
+    "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]]),
+    "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
+    "product": Program(product, use_product, [["app1.example.org voter", "app1.example.org"]] * 4),
+    "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
+    "web-application": Program(web_application, visit, [["ready", f"hello, visitor {n}"] for n in (1, 2, 3, 4)]),
+    "tutorial": Program(tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4),
+    "groups": Program(
+        partial(example, "groups.py"), add_to_group, [["day0"], ["day0"], ["day0", "day7"], ["day0", "day372", "day7"]]
+    ),
+    "recipient-limit": Program(partial(example, "recipient_limit.py"), send_to_two_recipients, [_ONE_OF_TWO] * 4),
+    "smtpd": Program(partial(example, "smtpd.py"), offer_mail, [["450"], ["250"], ["250"], ["450"]]),
+    "web-service": Program(
+        partial(example, "web_service.py"), order_from_closed_warehouse, [["1"], ["2"], ["3"], ["4"]]
+    ),
+}

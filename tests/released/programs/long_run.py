@@ -1,0 +1,40 @@
+"""`./run expiry`: all examples and programs of the releases since 0.3 do on this checkout's library what they did."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.released.programs import own_tests
+from tests.released.programs.keeping_data import PROGRAMS
+from tests.released.programs.pauses import assert_same_output, distinct
+from tests.released.releases import SINCE_0_3, install
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    return {release: install(release, tmp_path_factory.mktemp(release)) for release in SINCE_0_3}
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_program_prints_the_same_after_pauses(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
+    for release in distinct(PROGRAMS[name], installed):
+        assert_same_output(PROGRAMS[name], installed[release], tmp_path / release)
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_the_expected_output_is_that_of_its_release(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
+    released = installed[PROGRAMS[name].releases[0]]
+    assert_same_output(PROGRAMS[name], released, tmp_path / "run", library=released)
+
+
+def test_the_pauses_find_that_release_0_4_holds_time_back(installed: dict[str, Path], tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match=r"after a week, the program printed .*80 \['anna', 'guest'\]"):
+        assert_same_output(PROGRAMS["objects"], installed["accac3a"], tmp_path / "run", library=installed["ea39fdc"])
+
+
+@pytest.mark.timeout(840)  # It runs some sixty tests with real nodes.
+@pytest.mark.parametrize("release", SINCE_0_3)
+def test_the_programs_pass_the_tests_of_their_release(release: str, tmp_path: Path) -> None:
+    own_tests.assert_pass(release, tmp_path, *own_tests.TESTS)
