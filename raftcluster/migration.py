@@ -18,10 +18,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.feature_gate import CORE_FEATURES
 from raftcluster.machine import REQUIRED, StateMachine
 
 FEATURE: Final = "raftcluster.migrations"
 """A program must support this feature in a cluster that has had a migration."""
+PINS_FEATURE: Final = CORE_FEATURES.feature_of["engine rule pin"]
+"""A member reports this feature together with the migration of a replicated class. See `consensus.pins`."""
 _NAME: Final = re.compile(r"raftcluster\.machine\.([a-z][a-z0-9_]{0,31})\.([0-9]{1,9}|removed)")
 
 

@@ -54,6 +54,14 @@ class Submission(NamedTuple):
             ids = self.ids[at : at + size]
             yield Submission(self.machine, commands, ids, self.deadline, self.on_outcome, self.start + at)
 
+    def preceded_by(self, command: Value) -> Submission:
+        """Return the same submission with one more command in front, whose outcome no caller gets."""
+
+        def on_outcome(start: int, values: list[Value], errors: Errors) -> None:
+            self.on_outcome(start, values[1:], {at - 1: error for at, error in errors.items() if at > 0})
+
+        return self._replace(commands=[command, *self.commands], ids=[None, *self.ids], on_outcome=on_outcome)
+
     def fail(self, error: RaftclusterError) -> None:
         """Fail each command with a copy of `error`, since each may be raised in its own thread and get a traceback."""
         count = len(self.commands)

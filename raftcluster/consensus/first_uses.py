@@ -106,14 +106,18 @@ class FirstUses:
         error.code = ID_REUSED
         return error
 
-    def _first_use(self, ident: bytes) -> _Use | None:
+    def index_of(self, ident: bytes) -> int:
+        """Return the index of the entry in which `ident` was first used, or 0 if that is not known."""
         if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids are forgotten, so start over.
             self._index_of = {}
             self._indexed = 0
         for index, ids in self._ring.ids_after(self._indexed):
             self._index_of.update(dict.fromkeys(ids, index))
             self._indexed = index
-        command = self._entries.get(self._index_of.get(ident, 0))
+        return self._index_of.get(ident, 0)
+
+    def _first_use(self, ident: bytes) -> _Use | None:
+        command = self._entries.get(self.index_of(ident))
         return None if command is None else self._uses_in(command).get(ident)
 
     def _decode(self, entry_command: bytes) -> dict[bytes, _Use]:

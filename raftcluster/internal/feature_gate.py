@@ -55,6 +55,7 @@ CORE_FEATURES: Final = FeatureTable(
             "cluster fact standing",
             "cluster rule observer",
         ],
+        "raftcluster.pinned-commands": ["engine rule pin"],
         "raftcluster.preferred-leaders": ["cluster command prefer", "cluster fact preferred"],
         "raftcluster.rename-member": ["cluster command name"],
         "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
@@ -67,6 +68,12 @@ CORE_FEATURES: Final = FeatureTable(
 @lru_cache(4)
 def _features_in(row: bytes) -> Value:
     return unpack(row)
+
+
+def enabled_features(cluster: ReadTables) -> Sequence[str]:
+    """Return the features that are enabled in these tables of the state machine `cluster`."""
+    row = cluster.get("facts", b"enabled")
+    return () if row is None else _features_in(row)
 
 
 class FeatureGate:
@@ -82,10 +89,7 @@ class FeatureGate:
 
     def is_enabled(self, feature: str) -> bool:
         """Return True if all members support the feature. This reads a row, so ask once for many commands."""
-        if self._cluster is None:
-            return True
-        row = self._cluster.get("facts", b"enabled")
-        return row is not None and feature in _features_in(row)
+        return self._cluster is None or feature in enabled_features(self._cluster)
 
     def is_hidden(self, category: str, name: Value) -> bool:
         """Return True for an addition whose feature is not enabled."""

@@ -61,6 +61,15 @@ PlainProposal = tuple[str, Value, Completion, bytes | None, float]
 """The fields of a `Proposal` in a plain tuple, which costs less to make."""
 
 
+class PinnedCommand(NamedTuple):
+    """Stands in a `Proposal` for a command that only one schema of its machine may run. See `consensus.pins`."""
+
+    command: Value
+    schema: int
+    substitute: Value
+    """Any other schema runs this command instead."""
+
+
 class Outage(NamedTuple):
     """A period in which a node hears no leader that commits, or is far behind that leader.
 

@@ -29,7 +29,7 @@ from raftcluster.machine import REQUIRED, StateMachine
 from raftcluster.membership.features import ON_REQUEST, lacking
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.tables import FACTS, ClusterTables
-from raftcluster.migration import Migration, is_migration, schemas_after, targets
+from raftcluster.migration import PINS_FEATURE, Migration, is_migration, schemas_after, targets
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import check_table
 from raftcluster.storage.tables import LmdbTableStore
@@ -68,6 +68,8 @@ class MachineSet:
         """These extensions limit how far one host's clock is believed."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
+        if any(getattr(each.old, "_has_methods", False) and each.new is not None for each in self.migrations):
+            self.default_features.append(PINS_FEATURE)  # A replicated class has a next version.
         self._migration_features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
         """The latest version of each machine, which can read the rows of the earlier one."""

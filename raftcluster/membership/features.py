@@ -89,8 +89,17 @@ def reportable(view: ClusterView, supported: Collection[str], by_default: Collec
 
     These are all that it supports, except those of the library that are neither requested nor enabled `by_default`.
     """
-    requested = {name for names in view.reported.values() for name in names} | {*view.enabled, *by_default}
-    requested.update(filter(migration.is_migration, supported))  # the embedder has asked for these
+
+    def is_migrating(names: Collection[str]) -> bool:
+        return any(migration.is_migration(name) and name not in view.enabled for name in names)
+
+    # Each member asks for pins only for a migration of its own. So the way back to release 0.4 lasts until the switch.
+    pins = {migration.PINS_FEATURE}
+    requested = set(by_default) if is_migrating(supported) else set(by_default) - pins
+    for names in view.reported.values():
+        requested |= set(names) - pins if is_migrating(names) else set(names)
+    requested.update(view.enabled)
+    requested.update(filter(migration.is_migration, supported))  # The embedder has asked for these.
     return [name for name in supported if name in requested or not name.startswith(ON_REQUEST)]
 
 

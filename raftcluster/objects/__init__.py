@@ -17,6 +17,7 @@ The package is a layer on `StateMachine`. To read it, follow one call:
 2. `handle` encodes a call with `encoding`. It proposes a command to the cluster, and sends a read to the node's `api`.
 3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the
    log it passes the `screening`, where `fit` checks that another version of the class would not change its arguments.
+   The `switch_guard` keeps that true if the next version takes over meanwhile.
 4. The method uses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
    `rows` stores them.
 

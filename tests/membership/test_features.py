@@ -128,3 +128,13 @@ def test_a_program_without_an_enabled_feature_is_refused() -> None:
     assert checked(["b", "a", "b"]) == ["a", "b"]
     with pytest.raises(Rejected, match="lower case"):
         checked("ab")
+
+
+def test_pins_are_reported_only_beside_an_unfinished_migration() -> None:
+    log = three()
+    supported = ["raftcluster.machine.sizes.2", "raftcluster.pinned-commands"]
+    migration, pins = supported
+    assert reportable(log.view, supported, [pins]) == supported
+    assert reportable(replace(log.view, enabled=[migration]), supported, [pins]) == [migration]
+    says(log, "n1", *supported)
+    assert reportable(log.view, [pins]) == []

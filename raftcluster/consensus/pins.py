@@ -1,0 +1,54 @@
+"""Keeps a command from being run by another schema of its state machine than the one for which it was made.
+
+A migration may take effect while a command is on its way to the log. So an operation with `PinnedCommand`s begins with
+one more command, the *pin*, which says what runs in their places under any other schema:
+
+    [".pin", [[position in the operation, schema, substitute], ...]]
+
+Only replicated objects get pins, and in every release they reject the pin itself as malformed. So a node may send pins
+while other members run an earlier release. The substitutes are used once `migration.PINS_FEATURE` is enabled.
+
+This module is pure: it uses no clock and does no input or output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.consensus.operations import ID_BYTES, Operation
+from raftcluster.internal.host import PinnedCommand
+
+_PIN: Final = ".pin"
+
+
+def split_pin(commands: Sequence[Value]) -> tuple[Value, list[Value]]:
+    """Return the pin for the `PinnedCommand`s among `commands`, and all commands as plain values."""
+    places = []
+    plain = []
+    for position, command in enumerate(commands, start=1):
+        if type(command) is PinnedCommand:
+            places.append([position, command.schema, command.substitute])
+            plain.append(command.command)
+        else:
+            plain.append(command)
+    return [_PIN, places], plain
+
+
+def use_substitutes(operation: Operation, running_schema: int) -> None:
+    """Replace each command of `operation` that is pinned to another schema. A malformed pin has no effect."""
+    commands = operation.commands
+    match commands[0]:
+        case [verb, list(places)] if verb == _PIN:
+            for place in places:
+                match place:
+                    case [int(position), schema, substitute] if 0 < position < len(commands):
+                        if schema != running_schema:
+                            commands[position] = substitute
+
+
+def switch_id(machine: str, schema: int) -> bytes:
+    """Return the id that the ring keeps among the results of the last entry that this schema of `machine` applied."""
+    return blake2b(f"{machine}.{schema}".encode(), digest_size=ID_BYTES, person=b"switch").digest()

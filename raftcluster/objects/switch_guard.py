@@ -1,0 +1,127 @@
+"""Protects the calls that cross the switch from one version of a class to the next.
+
+The `screening` judges a command by the version that runs when it is sent. Another version can still come into play:
+
+1. The switch comes before the command is applied. So a command that the next version would refuse is pinned to the
+   running one: see `consensus.pins`. Any other command may be run by either.
+2. The command repeats a request id, and gets the result of an attempt on the other side of the switch. That result is
+   withheld if `upgrade=` lies between the version that has made it and the version of the caller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from raftcluster.codec import Value, plain_copy
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal.host import PinnedCommand, Proposal
+from raftcluster.internal.waiting.lines import NotRepeatable
+from raftcluster.objects.batch_command import batch_command, calls_in, is_batch, method_of
+from raftcluster.objects.caller_types import unpack_types
+from raftcluster.objects.catalog import Catalog
+from raftcluster.objects.definition import NOT_ENABLED, Definition
+from raftcluster.objects.fit import Misfit
+
+
+def without_effect(command: Value) -> Value:
+    """Return a command for the same method that changes nothing in any release.
+
+    A call loses its arguments, and is refused for that. A batch loses its calls, which its caller then sends singly.
+    """
+    name = method_of(command)
+    return batch_command(name, []) if is_batch(command) else [name, None]
+
+
+class SwitchGuard:
+    """Prepares the calls and batches of one object. Any thread may call it.
+
+    In all methods, `caller` has the packed `MethodTypes` of the caller's method, or is None if it has sent none.
+    """
+
+    def __init__(
+        self,
+        versions: Mapping[int, Definition],
+        running: Callable[[], int | None],
+        is_before_switch: Callable[[int, bytes], bool | None],
+    ) -> None:
+        """Take the arguments of `Screening`, and `Runtime.is_before_switch` for this object."""
+        self._oldest = versions[min(versions)]
+        self._latest = versions[max(versions)]
+        self._running = running
+        self._is_before_switch = is_before_switch
+
+    def next_objection(self, command: Value, caller: bytes | None) -> str:
+        """Return why the latest version would refuse a command whose arguments have their notes, or an empty text."""
+        latest = self._latest
+        name = method_of(command)
+        if caller is not None and (objection := latest.objection_to(name, caller)):
+            return objection
+        if name in latest.methods and latest.methods[name].changeable:
+            copied = plain_copy(command)  # The check removes the notes, which the running version needs, too.
+            calls = calls_in(copied) if is_batch(copied) else [copied[1]]
+            try:
+                for given in calls:
+                    latest.fit([name, given], latest)
+            except Misfit as misfit:
+                return f"an argument of another version: {misfit}"
+        return ""
+
+    def pinned(self, proposal: Proposal, objection: str) -> Proposal:
+        """Return a proposal that only the old version runs. After the switch it is refused with `objection`."""
+        command = proposal.command
+        version = self._oldest.version
+
+        def on_result(result: Value, error: RaftclusterError | None) -> None:
+            if error is not None and error.code == NOT_ENABLED and self._running() != version:
+                error = self._latest.other_version(method_of(command), objection, Catalog())
+            proposal.callback(result, error)
+
+        return proposal._replace(command=PinnedCommand(command, version, without_effect(command)), callback=on_result)
+
+    def with_result_check(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
+        """Return a proposal whose caller gets no result that it would misread. `definition` is the running version."""
+        request_id = proposal.id
+        name = method_of(proposal.command)
+        if request_id is None or name not in definition.returned_tables:
+            return proposal
+        if caller is None and self._oldest is not self._latest:
+            return proposal  # A worker of release 0.3 does not say which of the two versions it has.
+        caller_types = unpack_types(caller or definition.types[name])
+        converted = self._last_converted(name, definition, caller_types.tables)
+        if not converted:
+            return proposal
+
+        def on_result(result: Value, error: RaftclusterError | None) -> None:
+            if error is None and _has_values(proposal.command, result):
+                is_old_result = self._is_before_switch(converted, request_id)
+                if is_old_result is None and (self._running() or 0) <= converted:
+                    is_old_result = True  # The switch is yet to come.
+                is_old_caller = caller_types.version <= converted
+                if is_old_result is not None and is_old_result != is_old_caller:
+                    result = None
+                    error = _result_of_other_version(f"{definition.name}.{name}")
+            proposal.callback(result, error)
+
+        return proposal._replace(callback=on_result)
+
+    def _last_converted(self, name: str, definition: Definition, callers_tables: Mapping[str, int]) -> int:
+        """Return the last version in which the method `name` returns values that `upgrade=` converts, or 0."""
+        last = 0
+        for table, converted in definition.returned_tables[name].items():
+            if table in callers_tables and table in self._oldest.returned_tables.get(name, ()):
+                last = max(last, converted, callers_tables[table])
+        return last
+
+
+def _has_values(command: Value, result: Value) -> bool:
+    """Return whether a call, or any call of a batch, has returned something other than None."""
+    match result:
+        case [list(results), dict()] if is_batch(command):
+            return any(each is not None for each in results)
+    return result is not None
+
+
+def _result_of_other_version(method: str) -> NotRepeatable:
+    text = f"another version of {method} has run under this request id, and upgrade= does not convert its result"
+    remedy = "the command was applied; to get its result, repeat it with the version of the class that made it first"
+    return NotRepeatable(text, subject="result", remedy=remedy)

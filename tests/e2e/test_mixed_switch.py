@@ -1,0 +1,96 @@
+"""The switch to the next version of a class, in a cluster with a real node and worker of release 0.4."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+from raftcluster import Migration
+from raftcluster.migration import PINS_FEATURE
+from raftcluster.testing import Cluster
+from tests.released import migrating_member
+from tests.released.migrating_member import Sizes, Sizes2
+from tests.released.releases import environment, install
+from tests.support.children import Child
+from tests.support.helpers import PATIENCE_SECONDS, eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MIGRATION = Migration(old=Sizes(), new=Sizes2())
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return install("ea39fdc", tmp_path_factory.mktemp("released"))
+
+
+@contextmanager
+def run_released(released: Path, role: str, path: object) -> Iterator[Child]:
+    command = [sys.executable, "-P", migrating_member.__file__, role, str(path)]
+    child = Child(role, command, released / f"{role}.log", env=environment(released), pipes=True)
+    try:
+        assert child.line(PATIENCE_SECONDS).startswith(str(released))
+        yield child
+    finally:
+        child.kill()
+
+
+def write(child: Child, key: str) -> str:
+    child.tell(key)
+    return child.line(2 * PATIENCE_SECONDS).strip()
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """A cluster whose node 2 is stopped, and is the last one without the migration."""
+    with Cluster(3, Sizes, mail=False, replay=False) as cluster:
+        for number in (0, 1):
+            cluster.stop(number)
+            cluster.start(number, MIGRATION)
+        cluster.stop(2)
+        yield cluster
+
+
+def write_while_cut_off(cluster: Cluster) -> SimpleQueue[Any]:
+    """Return a queue that gets the error of a command of node 0, which is under way until the partition ends."""
+    Sizes(cluster[0]).set("early", 5)
+    cluster.partition([0])
+    errors: SimpleQueue[Any] = SimpleQueue()
+    Sizes(cluster[0]).set.submit(lambda _, error: errors.put(error), "under way", 5)
+    return errors
+
+
+def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(cluster: Cluster, released: Path) -> None:
+    with run_released(released, "worker", cluster.worker(0).path) as worker:
+        with run_released(released, "old", cluster.path(2)) as node:
+            assert write(worker, "worker") == "done"
+            assert write(node, "node") == "done"
+            eventually(lambda: len(cluster[0].mesh.links()) == 2)
+            cluster[0].verify().check()
+        errors = write_while_cut_off(cluster)
+        worker.tell("under way at the worker")
+        cluster.start(2, MIGRATION)
+        cluster.heal()
+        assert errors.get(timeout=PATIENCE_SECONDS).code == "not-enabled"
+        assert worker.line(PATIENCE_SECONDS).strip() == "not-enabled"
+    assert dict(Sizes2(cluster[0]).items()) == {"early": 5120, "node": 5120, "worker": 5120}
+
+
+def test_all_nodes_agree_if_one_runs_release_0_4_at_the_switch(cluster: Cluster, released: Path) -> None:
+    errors = write_while_cut_off(cluster)
+    with run_released(released, "migrating", cluster.path(2)) as node:
+        eventually(lambda: cluster[1].schemas()["sizes"] == 2)
+        cluster[1].transfer("mx1")  # `heal` waits for a leader among its own nodes.
+        cluster.heal()
+        errors.get(timeout=PATIENCE_SECONDS)
+        assert write(node, "late") == "not-enabled"
+        eventually(lambda: len(cluster[0].mesh.links()) == 2)
+        cluster[0].verify().check()
+        assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features() if feature.enabled]
+    cluster.start(2, MIGRATION)
