@@ -434,6 +434,7 @@ def test_a_callback_must_not_wait_for_its_own_thread(worker: Worker, what: str) 
 
 
 def test_a_failing_callback_does_not_affect_others(node: LocalNode, worker: Worker) -> None:
+    before = _threads()  # The dropped worker of another test keeps its thread until it is collected.
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
     told: SimpleQueue[Verdict | RaftclusterError | None] = SimpleQueue()
 
@@ -449,7 +450,7 @@ def test_a_failing_callback_does_not_affect_others(node: LocalNode, worker: Work
     worker.greylist.submit(failing, **MAIL, deadline=600.0)
     worker.close()
     assert told.qsize() == 3
-    assert not any(each.name == "raftcluster-worker" for each in threading.enumerate())
+    assert not any(each.name == "raftcluster-worker" for each in _threads() - before)
 
 
 def test_a_failing_callback_is_not_called_again(worker: Worker) -> None:
