@@ -226,7 +226,7 @@ class Quarantine:
         start = to_ident(after) if after else b""
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
         if since:
-            since -= self._lag_ms() / 1000
+            since -= self._lag_ms(since) / 1000
 
         def read(tables: ReadTables, now: int) -> tuple[Sequence[HeldMessage], bytes]:
             position, is_reached = skip_earlier(tables, start, since * 1000) if since else (start, True)
@@ -282,7 +282,7 @@ class Quarantine:
         """
         terms = to_terms(sender, recipient, address, subject, since, before, exact)
         if since:
-            terms = terms._replace(since=terms.since - self._lag_ms())
+            terms = terms._replace(since=terms.since - self._lag_ms(since))
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
         return self._search(terms, cursor, limit, consistency)
 
@@ -292,9 +292,14 @@ class Quarantine:
         search = Search(self._host, self._open_here(), self.index, terms)
         return search.page(to_ident(cursor) if cursor else END, limit, consistency)
 
-    def _lag_ms(self) -> int:
-        """Return by how much cluster time is held back. The newest messages are dated that much too early."""
-        return unconfirmed_ms(self._host.query(NAME, lambda tables, now: now), time.time() * 1000)
+    def _lag_ms(self, seconds: float) -> int:
+        """Return what to subtract from a caller's time, so that it can be compared with the dates of messages.
+
+        While cluster time is held back, the newest messages are dated too early. A time that lies more than a minute
+        after cluster time then comes from the clock. An earlier one may be a message's own date, and is left as it is.
+        """
+        now = self._host.query(NAME, lambda tables, now: now)
+        return unconfirmed_ms(now, time.time() * 1000) if seconds > now / 1000 + 60 else 0
 
     def describe(self, id: str) -> FoundMessage:
         """Return one message as `search` does: with its From header, its subject, and why it is held.
@@ -618,7 +623,7 @@ class Quarantine:
             raise Rejected("nothing is selected", subject="selection", remedy="give a sender, a recipient or a time")
         terms = to_terms(senders.search_term, recipients.search_term, "", "", since, before, False)
         if before is not None:  # A selection may be discarded, so it leaves out what only seems to be old.
-            terms = terms._replace(before=terms.before - self._lag_ms())
+            terms = terms._replace(before=terms.before - self._lag_ms(before))
         page = self._search(terms, cursor, QUARANTINE_PAGE, "local")
         selected = self._host.query(NAME, partial(read_selected, page.messages, senders, recipients))
         return SelectionPage(selected, page.next)
