@@ -26,7 +26,7 @@ KEY: Final = "gateway/banner"
 VALUE: Final = "mx.example.test ESMTP"
 SCRIPT: Final = Path(__file__).parent / "client/greylist.lua"
 BLOCK: Final = 64
-"""So many mails are made at once."""
+"""This many mails are made at once."""
 
 
 @dataclass(frozen=True)

@@ -68,6 +68,6 @@ class ThreadPool(Executor):
         if future.set_running_or_notify_cancel():
             try:
                 future.set_result(call())
-            except BaseException as error:  # noqa: BLE001 - Whoever waits for the future raises it.
+            except BaseException as error:  # noqa: BLE001 - The thread that waits for the future raises it.
                 future.set_exception(error)
         self._unfinished.discard(future)

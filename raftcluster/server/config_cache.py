@@ -19,7 +19,7 @@ from raftcluster.internal import limits
 READS: Final = frozenset(f"config.{name}" for name in ("get", "effective", "entry", "revision", "schemas", "values"))
 """The results of these calls depend only on their arguments and on the tables of the configuration."""
 CACHE_BYTES: Final = 16 * limits.MIB
-"""A cache that reaches this size begins anew."""
+"""A cache that reaches this size is emptied."""
 ENTRY_BYTES: Final = 256
 """An entry counts as this much besides its arguments and its answer."""
 ANSWER_BYTES: Final = 8 * limits.KIB

@@ -31,7 +31,7 @@ from tests.support.varied_mail import varied_mail
 PORT = 8000
 PROCESSES = 2
 CONNECTIONS = 100
-"""By default Postfix runs so many SMTP servers, each with a connection to the milter."""
+"""By default Postfix runs this many SMTP servers, each with a connection to the milter."""
 MAIN_CF = f"""\
 smtpd_milters = inet:127.0.0.1:{PORT}
 inet_protocols = all

@@ -1,4 +1,4 @@
-"""Fencing tokens keep growing when a cluster is made anew from an earlier state."""
+"""Fencing tokens keep growing when a cluster is restored or recovered from an earlier state."""
 
 from __future__ import annotations
 

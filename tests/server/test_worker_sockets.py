@@ -161,7 +161,7 @@ def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
 
 
 def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(node, server, worker, monkeypatch):
-    """So it is after `chroot`, or after the process has given up its rights."""
+    """A process cannot connect after `chroot`, or after it has given up its rights."""
     worker.about()
     os.unlink(server.path)
     with monkeypatch.context() as hanging:
