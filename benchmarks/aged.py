@@ -28,7 +28,7 @@ from raftcluster.lifecycle.backup.offline import wait_for_write
 from raftcluster.mail.greylist.machine.expiry import DAY_MS, MINUTE_MS, ROW_KEYS
 from raftcluster.mail.greylist.machine.record import FRESH
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, key_of, pack_triplet
-from raftcluster.storage import runs, tables
+from raftcluster.storage import runs, tables, view
 from raftcluster.storage.environment import DATA, Environment
 from raftcluster.storage.ports import Changes, Chunk, Row, Unit
 
@@ -117,7 +117,7 @@ def _fill(path: Path, rows_by_table: dict[str, list[bytes]]) -> None:
                     changes[table] = {row[:KEY_BYTES]: row[KEY_BYTES:] for row in rows[-run * length :][:length]}
             _write(store, Unit(run, changes, b""))
     with closing(Environment(path, limits.TABLES_MAP_BYTES)) as environment, environment.write() as transaction:
-        transaction.delete(tables.INDEX, db=environment.database(tables.CHECKPOINT, transaction))
+        transaction.delete(view.INDEX, db=environment.database(view.CHECKPOINT, transaction))
 
 
 def _whole_state(directory: Path) -> Unit:

@@ -8,7 +8,7 @@
                       "runs"   -> see `runs.py`
 
 **Handles.** LMDB's handle of a named database is valid in transactions that began after the creating one had ended. So
-the writer publishes handles and runs after its commit, as a new `_State`. A reader takes the state, begins a
+the writer publishes handles and runs after its commit, as a new `State`. A reader takes the state, begins a
 transaction, and starts again if the two do not match. Databases are emptied, never dropped: LMDB would give a dropped
 one's number to the next while readers still use it.
 
@@ -27,36 +27,33 @@ is consumed, and so it is answered with False.
 from __future__ import annotations
 
 import logging
-import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
-from itertools import chain, islice, takewhile
+from itertools import chain, islice
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
+from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints, limits
 from raftcluster.storage import disk, runs
 from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import Environment, LmdbError, database_names, remove_drafts
 from raftcluster.storage.filter_builder import FilterBuilder
-from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, size_of, validated
+from raftcluster.storage.long_reads import LongReads
+from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
+from raftcluster.storage.view import ANCHOR, CHECKPOINT, INDEX, State, View, read_reached
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
+    from raftcluster.storage.view import Handles
 
-    Handles = dict[str, Database]
-
-CHECKPOINT: Final = "checkpoint"
-INDEX: Final = b"index"
-ANCHOR: Final = b"anchor"
 RUNS: Final = b"runs"
 LOG: Final = b"log"
 
@@ -88,139 +85,12 @@ RECENT_VALUE_BYTES: Final = 1024
 """A row is cached only if its value is no longer than this."""
 INSTALL_CHUNKS: Final = 8
 """One transaction installs this many chunks of a snapshot."""
-SAMPLE_ROWS: Final = 256
-"""The size of a table is estimated from this many of its rows."""
-ROW_WIRE_BYTES: Final = 5
-"""In a snapshot, a small row takes this many bytes beside its key and its value."""
 
 logger = logging.getLogger(__name__)
 
 _NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]
 _Job = tuple[Unit, _Done] | tuple[int, bytes, Iterable[Chunk], _Done]
-
-
-class _State(NamedTuple):
-    """Describes the databases as a transaction of the checkpoint thread has left them."""
-
-    env: Environment
-    handles: Handles
-    generations: Generations
-    row: bytes | None
-    """The stored form of the generations, by which a reader checks that its transaction sees them."""
-    filters: dict[str, BloomFilter]
-    """Maps tables to their filters.
-
-    Each has all keys of its table and its runs, and may have those of the next unit.
-    """
-
-
-class _View:
-    """Shows one durable state of the tables, in a read transaction.
-
-    Only one thread at a time may use it. It leaves LMDB's errors for the store to translate.
-    """
-
-    def __init__(self, transaction: Transaction, state: _State) -> None:
-        self.env = state.env
-        handles = state.handles
-        self.handles = handles
-        self.transaction = transaction
-        self.filters = state.filters
-        self.generations = {
-            table: [(each.index, [handles[run] for run in each.runs]) for each in reversed(found)]
-            for table, found in state.generations.items()
-        }
-        """Maps each table that has runs to its generations, the newest first. In each, the oldest run comes first."""
-        self.finders: dict[str, Finder] = {}
-        self.recent: dict[tuple[str, bytes], bytes | None] = {}
-        """Caches small rows, because each log entry reads the same few, and a view never changes."""
-        self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
-        """Maps a table to a range without rows: from the start of its last scan to the next key, or None for its end.
-
-        Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
-        """
-        self.reached = _read_reached(transaction, handles[CHECKPOINT])
-        """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
-
-    def abort(self) -> None:
-        self.recent.clear()
-        self._gaps.clear()
-        self.transaction.abort()
-
-    def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
-        if table not in self.handles or limit <= 0 or self._is_in_gap(table, start, stop):
-            return []
-        begin = start[: limits.KEY_BYTES]
-        rows = self.rows(table, begin, behind=begin < start)
-        first = list(islice(rows, 1))
-        self._gaps[table] = bytes(start), first[0][0] if first else None
-        rows = chain(first, rows) if first else iter(())
-        if stop is not None:
-            rows = takewhile(lambda row: row[0] < stop, rows)
-        return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
-
-    def _is_in_gap(self, table: str, start: bytes, stop: bytes | None) -> bool:
-        """Return True if the last scan has shown that the table has no row with start <= key < stop."""
-        if table not in self._gaps or type(start) is not bytes or type(stop) is not bytes:
-            return False  # Some binary types fail in a scan, and must do so on every node, whatever it remembers.
-        gap_start, next_key = self._gaps[table]
-        return gap_start <= start and (next_key is None or stop <= next_key)
-
-    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
-        if table not in self.handles:
-            return []
-        rows = runs.table_rows_before(self.transaction, self.handles[table], self._runs_of(table), stop)
-        return list(islice(takewhile(lambda row: row[0] >= start, rows), limit))
-
-    def tables(self) -> list[str]:
-        return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
-
-    def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
-        """Return the rows with key >= start in key order, or those with key > start if `behind` is True."""
-        return runs.table_rows(self.transaction, self.handles[table], self._runs_of(table), start, behind=behind)
-
-    def _runs_of(self, table: str) -> list[Database]:
-        """Return the runs of the table, the newest first."""
-        return [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
-
-    def counts(self) -> Mapping[str, int]:
-        """Return the number of rows of each table that has no runs."""
-        return {
-            table: self.transaction.stat(self.handles[table])["entries"]
-            for table in self.tables()
-            if table not in self.generations
-        }
-
-    def estimate_bytes(self, table: str) -> int:
-        """Return about how many bytes the table takes in a snapshot. A row that is also in a run counts twice."""
-        sample = _take_rows(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
-        if not sample:
-            return 0
-        stats = [self.transaction.stat(each) for each in [self.handles[table], *self._runs_of(table)]]
-        rows: int = sum(each["entries"] for each in stats)
-        # The first rows may be far larger than the rest, but all of them fit into the table's pages.
-        page_bytes: int = sum((each["leaf_pages"] + each["overflow_pages"]) * each["psize"] for each in stats)
-        return min(page_bytes, rows * size_of(sample) // len(sample) + rows * ROW_WIRE_BYTES)
-
-
-def _take_rows(rows: Iterator[Row], most_bytes: int) -> list[Row]:
-    """Return the next `rows`, up to the one with which they reach `most_bytes`."""
-    taken: list[Row] = []
-    size = 0
-    for row in rows:
-        taken.append(row)
-        size += len(row[0]) + len(row[1])
-        if size >= most_bytes:
-            break
-    return taken
-
-
-def _read_reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
-    """Return the log index and the anchor from the database `checkpoint`, or None if no unit was written yet."""
-    index = transaction.get(INDEX, None, meta)
-    anchor = transaction.get(ANCHOR, None, meta)
-    return None if index is None or anchor is None else (int.from_bytes(index), anchor)
 
 
 def _database(env: Environment, name: str, handles: Handles, transaction: Transaction) -> Database:
@@ -263,13 +133,11 @@ class LmdbTableStore:
         remove_drafts(path)
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
-        self._closed = False
+        self._long_reads = LongReads(path, self._begin_view)
         self._replaced: list[Environment] = []
         """Snapshots have replaced these environments, which are still open."""
         self._has_swept = False
         """This is True if a slice has been swept since the last `renew`."""
-        self._snapshot_lock = threading.Lock()
-        """This lock is held while a snapshot is read, so that its environment is not closed meanwhile."""
         self._publishing = threading.Lock()
         """The checkpoint thread holds this lock from the start of a transaction until it has replaced `_state`."""
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
@@ -362,11 +230,11 @@ class LmdbTableStore:
     def refresh(self) -> None:
         self._view.abort()
         # While a snapshot is being read, the next call tries again.
-        if self._replaced and self._snapshot_lock.acquire(blocking=False):
+        if self._replaced and self._long_reads.lock.acquire(blocking=False):
             try:
                 self._close_replaced()
             finally:
-                self._snapshot_lock.release()
+                self._long_reads.lock.release()
         self._view = self._begin_view()
 
     def renew(self) -> None:
@@ -397,8 +265,8 @@ class LmdbTableStore:
             self._closing.set()
             self._queue.put(None)
             self._writer.join()
-            with self._snapshot_lock:
-                self._closed = True
+            self._long_reads.close()
+            with self._long_reads.lock:
                 self._view.abort()
                 self._close_replaced()
                 self._env.close()
@@ -406,49 +274,10 @@ class LmdbTableStore:
     # --- snapshots, any thread
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
-        with self._snapshot_lock:
-            self._check_open(self._env)
-            view = self._begin_view()
-            if view.reached is None:
-                view.abort()
-                return None
-            counts = view.counts()
-        return Snapshot(*view.reached, counts, self._chunks(view, chunk_bytes))
+        return self._long_reads.snapshot(chunk_bytes)
 
     def estimate_snapshot_bytes(self) -> int:
-        with self._snapshot_lock:
-            self._check_open(self._env)
-            view = self._begin_view()
-            try:
-                return sum(map(view.estimate_bytes, view.tables()))
-            except LmdbError as error:
-                raise self._env.refusal(error) from error
-            finally:
-                view.abort()
-
-    def _chunks(self, view: _View, chunk_bytes: int) -> Generator[Chunk, None, None]:
-        try:
-            for table in view.tables():
-                with self._snapshot_lock:
-                    self._check_open(view.env)
-                    rows = view.rows(table)
-                while chunk := self._chunk(view, rows, chunk_bytes):
-                    yield table, chunk
-        except LmdbError as error:
-            raise self._env.refusal(error) from error
-        finally:
-            view.abort()
-
-    def _chunk(self, view: _View, rows: Iterator[Row], chunk_bytes: int) -> list[Row]:
-        with self._snapshot_lock:
-            self._check_open(view.env)
-            return _take_rows(rows, chunk_bytes)
-
-    def _check_open(self, env: Environment) -> None:
-        if self._closed:
-            raise Unavailable("the tables are closed", subject=str(self._env.path))
-        if env.is_closed:
-            raise Unavailable("a snapshot has replaced the tables", subject=str(self._env.path), remedy="ask again")
+        return self._long_reads.estimate_snapshot_bytes()
 
     # --- the checkpoint thread
 
@@ -510,7 +339,7 @@ class LmdbTableStore:
             bursts = 0
             unit_keys = sum(map(len, unit.changes.values()))
             with self._env.write() as transaction:
-                before = _read_reached(transaction, self._meta)
+                before = read_reached(transaction, self._meta)
                 if before is not None and unit.index <= before[0]:
                     return False
 
@@ -549,7 +378,7 @@ class LmdbTableStore:
                 row = self._set_runs(transaction, generations)
                 failpoints.reach("tables.commit.before")
             failpoints.reach("tables.commit.after")
-            self._state = _State(self._env, handles, generations, row, filters)
+            self._state = State(self._env, handles, generations, row, filters)
         self._keys_to_sweep += due
         if bursts:
             self._last_burst_at = time.monotonic()
@@ -633,7 +462,7 @@ class LmdbTableStore:
         """Put a file with these rows in the place of the tables. Returns False if that would turn the index back."""
         old = self._env
         with old.reading() as transaction:
-            before = _read_reached(transaction, self._meta)
+            before = read_reached(transaction, self._meta)
             log_frames = transaction.get(LOG, None, self._meta)
         if before is not None and index < before[0]:
             return False
@@ -650,7 +479,7 @@ class LmdbTableStore:
             draft.publish()
             failpoints.reach("snapshot.install.after")
             undo.pop_all()
-        self._state = _State(draft, handles, {}, None, {})
+        self._state = State(draft, handles, {}, None, {})
         self._builders.clear()
         self._replaced.append(old)
         return True
@@ -676,13 +505,13 @@ class LmdbTableStore:
 
     # --- handles and views
 
-    def _load_state(self, env: Environment) -> _State:
+    def _load_state(self, env: Environment) -> State:
         """Return the state that the last process has left. This reads the keys of all runs, to fill their indexes."""
         handles = {name: env.database(name) for name in env.names()}
         with env.reading() as transaction:
             row = transaction.get(RUNS, None, handles[CHECKPOINT])
             if row is None:
-                return _State(env, handles, {}, None, {})
+                return State(env, handles, {}, None, {})
             try:
                 generations = {
                     table: self._load_runs(transaction, handles, table, found)
@@ -690,7 +519,7 @@ class LmdbTableStore:
                 }
             except (ValueError, TypeError, LookupError, RaftclusterError) as error:
                 raise disk.corrupt(env.path, f"its list of runs is invalid: {error!r}") from error
-        return _State(env, handles, generations, row, {})
+        return State(env, handles, generations, row, {})
 
     def _load_runs(
         self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
@@ -703,7 +532,7 @@ class LmdbTableStore:
                 generation.index.enter(runs.keys_of(transaction, handles[run]), ordinal)
         return loaded
 
-    def _begin_view(self) -> _View:
+    def _begin_view(self) -> View:
         """Begin a read transaction, with the handles and runs of exactly what it sees."""
         try:
             while True:
@@ -715,7 +544,7 @@ class LmdbTableStore:
                 names = database_names(transaction)
                 seen = transaction.get(RUNS, None, state.handles[CHECKPOINT])
                 if seen == state.row and all(name in state.handles for name in names):
-                    return _View(transaction, state)
+                    return View(transaction, state)
                 transaction.abort()
                 with self._publishing:  # The writer has committed, and publishes its state before it releases the lock.
                     pass
