@@ -1,4 +1,8 @@
-"""Checks the free disk space, and makes the errors that the log and the LMDB environments have in common."""
+"""Checks the free disk space, and makes the errors that the log and the LMDB environments have in common.
+
+No file of LMDB is meant to grow into the last `DISK_RESERVE_BYTES` of a disk. A node whose tables have free pages works
+on within that reserve, so the log may take most of it.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +15,24 @@ from raftcluster.internal import limits
 
 REBUILD: Final = "stop this node and let it join again: raftcluster rejoin"
 
+LOG_RESERVE_SHARE: Final = 1 / 4
+"""The log leaves this share of the reserve free, for the records that shorten it and for the node's small files."""
+REUSE_RESERVE_SHARE: Final = 1 / 8
+"""Free pages are reused while this share of the reserve is free, because some file systems need space to overwrite.
 
-def has_space(path: Path) -> bool:
-    """Return True if the file system of `path` has more than `DISK_RESERVE_BYTES` free."""
+It is below the log's share, because only a checkpoint lets a full log be shortened.
+"""
+
+
+def free_bytes(path: Path) -> int:
+    """Return the free space of the file system of `path`."""
     status = os.statvfs(path)
-    return status.f_bavail * status.f_frsize > limits.DISK_RESERVE_BYTES
+    return status.f_bavail * status.f_frsize
+
+
+def has_space(path: Path, reserve_share: float = 1) -> bool:
+    """Return True if the file system of `path` has more than this share of `DISK_RESERVE_BYTES` free."""
+    return free_bytes(path) > reserve_share * limits.DISK_RESERVE_BYTES
 
 
 def full(path: Path, reason: str) -> StorageFull:

@@ -1,8 +1,9 @@
 """Opens LMDB environments, and translates LMDB's errors. This is the only module that imports `lmdb`.
 
 * `StorageFull` means that the transaction was aborted, and that trying again later is safe. It stands for a full map,
-  for no space or quota left, and for a file system with less than `DISK_RESERVE_BYTES`. The reserve is needed because
-  LMDB reports a write that the last free bytes cut short as EIO, like a broken disk.
+  for no space or quota left, and for a file system with less than `DISK_RESERVE_BYTES`, unless the file has free pages
+  for the transaction. The reserve is needed because LMDB reports a write that the last free bytes cut short as EIO,
+  like a broken disk.
 * `StorageFailed` stands for any other error of a write. The content of the disk is unknown from then on, and callers
   write nothing more.
 * `Rejected` means that LMDB cannot store such a key or table. Only a received snapshot can have one.
@@ -15,11 +16,11 @@ from __future__ import annotations
 import errno
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import lmdb
 
@@ -39,6 +40,8 @@ LmdbError: Final = lmdb.Error
 DATA: Final = "data.mdb"
 LOCK: Final = "lock.mdb"
 DRAFT_PREFIX: Final = "draft-"
+SPARE_PAGE_BYTES: Final = 1 * limits.MIB
+"""A file has room while its free pages exceed this size. Those that were freed last cannot be reused yet."""
 
 _draft_numbers: Final = count(1)
 """Each draft gets another name, because py-lmdb refuses to open a name twice, even after the file was renamed."""
@@ -69,6 +72,20 @@ def _address_space() -> int:
     return max(0, resource.getrlimit(resource.RLIMIT_AS)[0])
 
 
+def _file_bytes(env: lmdb.Environment) -> int:
+    """Return the size of all pages of `env`, including the free ones."""
+    return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
+
+
+class Usage(NamedTuple):
+    """Says how far an environment has been written."""
+
+    commits: int
+    """The number of transactions that have changed the file."""
+    file_bytes: int
+    """The size of all pages, including the free ones. It never decreases."""
+
+
 class Environment:
     """Wraps an LMDB environment in a directory of its own.
 
@@ -86,6 +103,10 @@ class Environment:
         """
         self.path = path
         self.is_closed = False
+        self.on_write: Callable[[Environment], None] = lambda env: None
+        """The thread that writes calls this before each transaction."""
+        self.on_full: Callable[[Environment], None] = lambda env: None
+        """The thread that writes calls this after a transaction for which the file could not grow."""
         self._read_ahead = read_ahead
         self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
@@ -108,13 +129,40 @@ class Environment:
 
         With `reserve=False` it may use the disk reserve, which is meant for transactions that free space.
         """
-        if reserve and not disk.has_space(self.path):
-            raise disk.full(self.path, "the file system is nearly full")
+        needs_free_pages = reserve and not disk.has_space(self.path)
         try:
+            self._env.reader_check()  # Readers of killed processes keep old pages from being reused.
+            self.on_write(self)
             with self._env.begin(write=True) as transaction:
+                if needs_free_pages:
+                    self._check_free_pages(transaction)
                 yield transaction
+                if needs_free_pages:  # Only now is it known how many pages the transaction adds.
+                    self._check_free_pages(transaction)
         except lmdb.Error as error:
-            raise self.refusal(error) from error
+            refusal = self.refusal(error)
+            if isinstance(refusal, StorageFull):
+                self.on_full(self)
+            raise refusal from error
+
+    def _check_free_pages(self, transaction: Transaction) -> None:
+        """Raise `StorageFull` unless the databases, as `transaction` has them, leave room in the present file."""
+        free_page_bytes = self.usage().file_bytes
+        for name in database_names(transaction):
+            stat = transaction.stat(self.database(name, transaction))
+            free_page_bytes -= (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]
+        if free_page_bytes <= SPARE_PAGE_BYTES or not disk.has_space(self.path, disk.REUSE_RESERVE_SHARE):
+            raise disk.full(self.path, "the file system is nearly full")
+
+    def usage(self) -> Usage:
+        """Return the usage as of the last commit. Any thread may call this."""
+        return Usage(self._env.info()["last_txnid"], _file_bytes(self._env))
+
+    def room_to_grow(self) -> int:
+        """Return by how many bytes the file can grow before it reaches the disk reserve or the end of its map."""
+        on_disk = disk.free_bytes(self.path) - limits.DISK_RESERVE_BYTES
+        in_map: int = self._env.info()["map_size"] - _file_bytes(self._env)
+        return max(0, min(on_disk, in_map))
 
     def read(self) -> Transaction:
         """Begin a read transaction on the newest durable state.
@@ -181,7 +229,7 @@ class Environment:
                 mode=0o600,
                 **({} if os.path.exists(data) and os.path.getsize(data) else _FORMAT),
             )
-            env.reader_check()  # Readers of killed processes keep old pages from being reused.
+            env.reader_check()  # Readers of killed processes may have taken all slots of the lock file.
         except lmdb.Error as error:
             raise self.refusal(error) from error
         try:
@@ -197,7 +245,7 @@ class Environment:
         Reading the map beyond the end of the file would raise SIGBUS. A healthy file may also be shorter, if its last
         pages were freed before they were written.
         """
-        size = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
+        size = _file_bytes(env)
         if self._data_file.stat().st_size < size:
             os.truncate(self._data_file, size)
 

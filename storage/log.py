@@ -8,7 +8,7 @@ costs one flush of the disk, where a copy-on-write tree needs two flushes and te
 its own fills segments with zeros ahead of time.
 
 **Full disk.** Records stay queued in order and are retried until there is space. Records that shorten the log may use
-the disk reserve and exceed `most_bytes`, or a full log could never be shortened.
+all of the disk reserve and exceed `most_bytes`, or a full log could never be shortened.
 
 **Failed disk.** No further ticket becomes durable, and queued records are dropped.
 """
@@ -241,7 +241,7 @@ class LogStore:
                 last_index = max(last_index, record[2])
             elif record[0] in segment.SHORTER:
                 removal_kinds.add(record[0])
-        if not removal_kinds & _FREEING_KINDS and not disk.has_space(self._path):
+        if not removal_kinds & _FREEING_KINDS and not disk.has_space(self._path, disk.LOG_RESERVE_SHARE):
             raise disk.full(self._path, "the file system is nearly full")
         if self._torn_bytes:
             _erase(self._file, self._place.offset, self._place.offset + self._torn_bytes)
@@ -313,8 +313,9 @@ class LogStore:
         """Return the length of the next segment, given the seconds in which the last one was filled.
 
         A busy log gets long segments. So does one that is kept for an absent member, or it would have hundreds.
+        Within the disk reserve segments are short, because space is taken and freed only by whole segments.
         """
-        if not self._segments:
+        if not self._segments or not disk.has_space(self._path):
             return limits.FIRST_SEGMENT_BYTES
         length = min(self._segments[-1].length, limits.SEGMENT_BYTES)
         if full_after < limits.SEGMENT_SECONDS or len(self._segments) > MANY_SEGMENTS:
@@ -344,7 +345,7 @@ class LogStore:
     def _fill_ahead(self) -> None:
         """Prepare the next segment, on a thread of its own. An error here is reported when the segment is needed."""
         try:
-            if disk.has_space(self._path):
+            if disk.has_space(self._path, disk.LOG_RESERVE_SHARE):
                 half_full_after = time.monotonic() - self._segment_begun_at
                 self._next_segment = self._create_next_segment(self._next_segment_length(2 * half_full_after))
         except (OSError, StorageFull) as error:

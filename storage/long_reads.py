@@ -1,15 +1,82 @@
-"""Reads all tables on any thread while the store goes on: for a backup, a peer, or a verification."""
+"""Reads all tables on any thread while the store goes on: for a backup, a peer, or a verification.
+
+While a read is open, LMDB cannot reuse the pages that are replaced. Once the older free pages are used up, the file
+grows with every write, and it never shrinks. So before each write, the checkpoint thread ends the reads that do harm:
+
+* The file has grown by more during the read than it can still grow. So a read gets half of the room, however little
+  that is.
+* The reader has stalled, and the file has grown considerably since.
+* The read is on its way to repeat what an earlier one has done: see `_Shortage`.
+
+The pages are free at once, wherever the reader waits. It gets the error in place of its next chunk, so it cannot take a
+part of the tables for the whole. Time alone ends no read, and neither does a low disk alone.
+"""
 
 from __future__ import annotations
 
+import logging
 import threading
+import time
 from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Final, NamedTuple
+from weakref import WeakSet
 
-from raftcluster.errors import Unavailable
-from raftcluster.storage.environment import LmdbError
-from raftcluster.storage.ports import Chunk, Row, Snapshot
+from raftcluster.errors import RaftclusterError, StorageFull, Unavailable
+from raftcluster.internal.limits import MIB
+from raftcluster.storage.environment import Environment, LmdbError
+from raftcluster.storage.ports import Chunk, Snapshot
 from raftcluster.storage.view import View, take_rows
+
+STALL_SECONDS: Final = 300.0
+"""A reader that takes no chunk for this long has stalled. A slow line needs minutes to empty the buffers before it."""
+STALL_GROWTH_BYTES: Final = 64 * MIB
+"""A stalled read is ended once the file has grown by more than this since its last chunk."""
+
+logger = logging.getLogger(__name__)
+
+
+class _Shortage(NamedTuple):
+    """Remembers that a read has taken its half of the room.
+
+    Schedules and peers try again, and would fill the disk half by half. So until there is more room, later reads must
+    do with the pages that this one has left free. LMDB does not tell when those run out, so commits are counted.
+    """
+
+    grown_bytes: int
+    """The file has grown by this much. The shortage lasts while the room is less."""
+    safe_commits: int
+    """A later read may stay open for this many commits, which is half of what the ended one has seen."""
+
+
+class _Read:
+    """Holds the view of one snapshot, and what is needed to judge its cost."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        self.lock = threading.Lock()
+        """This lock is held while the view is used, so that the checkpoint thread does not abort it meanwhile."""
+        self.is_open = True
+        self.error: RaftclusterError | None = None
+        """The reason for which the store has ended this read, if it has."""
+        self.usage_at_begin = view.env.usage()
+        self.note_progress()
+
+    def note_progress(self) -> None:
+        self.progress_at = time.monotonic()
+        self.usage_at_progress = self.view.env.usage()
+
+    def end(self, error: RaftclusterError | None = None) -> None:
+        """Release the view, unless that has been done. Any thread may call this."""
+        with self.lock:
+            if not self.is_open:
+                return
+            self.is_open = False
+            self.error = error
+            self.view.abort()
+        if error is not None:
+            logger.warning("%s", error)
 
 
 class LongReads:
@@ -21,6 +88,11 @@ class LongReads:
         self._path = path
         self._begin_view = begin_view
         self._is_closed = False
+        self._reads: WeakSet[_Read] = WeakSet()
+        """The references are weak, because a snapshot that is dropped before its first chunk runs no clean-up."""
+        self._reads_lock = threading.Lock()
+        """This guards `_reads`. The checkpoint thread cannot take `lock`, whose holder may be waiting for it."""
+        self._shortage: _Shortage | None = None
 
     def snapshot(self, chunk_bytes: int) -> Snapshot | None:
         with self.lock:
@@ -30,7 +102,8 @@ class LongReads:
                 view.abort()
                 return None
             counts = view.counts()
-        return Snapshot(*view.reached, counts, self._chunks(view, chunk_bytes))
+            read = self._watch(view)
+        return Snapshot(*view.reached, counts, self._chunks(read, chunk_bytes))
 
     def estimate_snapshot_bytes(self) -> int:
         with self.lock:
@@ -48,29 +121,90 @@ class LongReads:
         with self.lock:
             self._is_closed = True
 
-    def _chunks(self, view: View, chunk_bytes: int) -> Generator[Chunk, None, None]:
+    def _watch(self, view: View) -> _Read:
+        """Return a read of `view`, which is judged at each write to its file from now on."""
+        read = _Read(view)
+        with self._reads_lock:
+            self._reads.add(read)
+        view.env.on_write = self._end_harmful_reads
+        view.env.on_full = self._end_reads_that_hold_pages
+        return read
+
+    def _chunks(self, read: _Read, chunk_bytes: int) -> Generator[Chunk, None, None]:
+        view = read.view
         try:
             for table in view.tables():
-                with self.lock:
-                    self._check_readable(view)
+                with self._step(read):
                     rows = view.rows(table)
-                while chunk := self._chunk(view, rows, chunk_bytes):
+                while True:
+                    with self._step(read):
+                        chunk = take_rows(rows, chunk_bytes)
+                    if not chunk:
+                        break
                     yield table, chunk
         except LmdbError as error:
             raise view.env.refusal(error) from error
         finally:
-            view.abort()
+            read.end()
 
-    def _chunk(self, view: View, rows: Iterator[Row], chunk_bytes: int) -> list[Row]:
-        with self.lock:
-            self._check_readable(view)
-            return take_rows(rows, chunk_bytes)
+    @contextmanager
+    def _step(self, read: _Read) -> Iterator[None]:
+        """Keep the view of `read` usable during the block, or raise the reason why it is usable no longer."""
+        with self.lock, read.lock:
+            self._check_open()
+            if read.error is not None:
+                raise read.error
+            if read.view.env.is_closed:
+                raise Unavailable("a snapshot has replaced the tables", subject=str(self._path), remedy="ask again")
+            read.note_progress()
+            yield
 
     def _check_open(self) -> None:
         if self._is_closed:
             raise Unavailable("the tables are closed", subject=str(self._path))
 
-    def _check_readable(self, view: View) -> None:
-        self._check_open()
-        if view.env.is_closed:
-            raise Unavailable("a snapshot has replaced the tables", subject=str(self._path), remedy="ask again")
+    # --- the checkpoint thread
+
+    def _open_reads(self, env: Environment) -> list[_Read]:
+        with self._reads_lock:
+            return [read for read in self._reads if read.is_open and read.view.env is env]
+
+    def _end_harmful_reads(self, env: Environment) -> None:
+        """Apply the rules that the module's docstring lists."""
+        for read in self._open_reads(env):
+            usage = env.usage()
+            room = env.room_to_grow()
+            grown_bytes = usage.file_bytes - read.usage_at_begin.file_bytes
+            commits = usage.commits - read.usage_at_begin.commits
+            idle_seconds = time.monotonic() - read.progress_at
+            idle_bytes = usage.file_bytes - read.usage_at_progress.file_bytes
+            shortage = self._shortage
+            if shortage is not None and room < shortage.grown_bytes and commits > shortage.safe_commits:
+                read.end(self._no_room())
+            elif grown_bytes > room:
+                self._shortage = _Shortage(grown_bytes, commits // 2)
+                read.end(self._no_room())
+            elif idle_seconds >= STALL_SECONDS and idle_bytes > STALL_GROWTH_BYTES:
+                read.end(self._stalled(idle_seconds, idle_bytes))
+
+    def _end_reads_that_hold_pages(self, env: Environment) -> None:
+        """Free all pages for a write that has failed without warning, as it does under a quota."""
+        for read in self._open_reads(env):
+            if env.usage().commits > read.usage_at_begin.commits:
+                read.end(self._no_room())
+
+    def _no_room(self) -> StorageFull:
+        return StorageFull(
+            f"a backup, copy or verification of {self._path} was ended unfinished: "
+            "the file of the tables grows while it is read, and too little space is left for that",
+            subject=str(self._path),
+            remedy="free space on that disk, or try again with a faster destination or at a quieter time",
+        )
+
+    def _stalled(self, seconds: float, grown_bytes: int) -> Unavailable:
+        return Unavailable(
+            f"a backup, copy or verification of {self._path} was ended unfinished: its destination took nothing "
+            f"for {seconds:.0f} s, while the file of the tables grew by {grown_bytes // MIB} MiB",
+            subject=str(self._path),
+            remedy="check the pipe, disk or host that receives it, and try again",
+        )

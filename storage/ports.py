@@ -157,7 +157,8 @@ class Snapshot:
     """Yields the rows of all tables. A table without rows has no chunk.
 
     The generator holds a read transaction, and with it the space of all pages that were replaced since. So exhaust it,
-    or close it with `contextlib.closing`. It raises `Unavailable` once the store is closed.
+    or close it with `contextlib.closing`. It raises `Unavailable` once the store is closed. The store ends a read that
+    makes its file grow too much: the generator then raises `StorageFull`, or `Unavailable` if the reader had stalled.
     """
 
 

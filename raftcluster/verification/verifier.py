@@ -99,7 +99,7 @@ class Verifier:
                         for frame in frames:
                             stream.send(frame)
                     except RaftclusterError as error:
-                        stream.send({"error": error.message})
+                        stream.send({"error": str(error)})
             case _:
                 raise FrameError("a malformed request", subject="verify")
 
@@ -201,7 +201,7 @@ class _Round:
                         self._changed.notify_all()
             self._finish(name, "" if answer.is_complete else "its answer broke off")
         except RaftclusterError as error:
-            self._finish(name, error.message)
+            self._finish(name, str(error))
         except Exception as error:  # noqa: BLE001 - a member's malformed answer ends only that answer
             self._finish(name, f"its answer is malformed: {error!r}")
 

@@ -445,6 +445,16 @@ def test_the_reserve_of_the_disk_is_for_records_that_free_space(
     log.close()
 
 
+def test_within_the_reserve_the_log_goes_on_in_short_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.storage.disk.free_bytes", lambda path: limits.DISK_RESERVE_BYTES // 2)
+    log = LogStore(tmp_path)
+    for index in range(1, 20):
+        log.submit([("append", bytes(limits.FIRST_SEGMENT_BYTES // 4), index, 1)])
+        log.block()
+    log.close()
+    assert {each.stat().st_size for each in tmp_path.iterdir()} == {limits.FIRST_SEGMENT_BYTES}
+
+
 def test_a_place_that_is_no_directory_or_not_ours_is_named(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("a file")
     with pytest.raises(StorageFailed, match=str(tmp_path / "log")):

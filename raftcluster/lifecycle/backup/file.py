@@ -44,6 +44,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.membership.records import SCHEMA, Member
 from raftcluster.migration import schemas_after
+from raftcluster.storage import disk
 from raftcluster.storage.directory import open_file, sync_directory
 from raftcluster.storage.ports import Chunk, InvalidSnapshot, Snapshot, validated
 
@@ -317,8 +318,7 @@ def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             for piece in content:
-                status = os.statvfs(target.parent)
-                if status.f_bavail * status.f_frsize <= limits.DISK_RESERVE_BYTES:
+                if not disk.has_space(target.parent):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
                 file.write(piece)
             file.flush()
