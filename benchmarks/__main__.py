@@ -61,14 +61,11 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    if options.write and (options.cases not in ([], [cases.WORKERS]) or options.seconds or os.geteuid() != 0):
-        parser.error("--write publishes a whole run, or the group workers: run it as root, and without --seconds")
+    if options.write and (options.cases not in ([], [cases.WORKERS]) or options.seconds):
+        parser.error("--write publishes a whole run, or the group workers: run it without --seconds")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
-    if os.geteuid() != 0 and any(case.name == "writes" for case in chosen):
-        print("The case writes is left out, because only root can make its loop devices.")
-        chosen = [case for case in chosen if case.name != "writes"]
     if options.seconds:
         chosen = [replace(case, seconds=options.seconds) if case.is_repeated else case for case in chosen]
     return chosen

@@ -14,7 +14,7 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,6 +23,8 @@ from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from benchmarks.results import ROOT
+from raftcluster.assembly.client import Client
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.lifecycle.backup.offline import wait_for_write
 from raftcluster.mail.greylist.machine.expiry import DAY_MS, MINUTE_MS, ROW_KEYS
@@ -53,10 +55,23 @@ class Turnover(NamedTuple):
     expired: int
 
 
+def try_checkpoint(directory: Path) -> bool:
+    """Have a node write its state to its tables, as it does for a backup.
+
+    Returns False if it cannot do so yet, or if the features that are enabled by default are not enabled yet.
+    """
+    with suppress(RaftclusterError):
+        client = Client(directory / "control.sock")
+        features = client.members.features()
+        if features and all(feature["enabled"] for feature in features):
+            return bool(list(client.stream("backup")))
+    return False
+
+
 @contextmanager
 def _opened(path: Path) -> Iterator[tables.LmdbTableStore]:
     """Yield the store in `path`, which leaves its runs as they are."""
-    with patch.multiple(tables, CLOSE_SECONDS=0, QUIET_SECONDS=1e9), closing(tables.LmdbTableStore(path)) as store:
+    with patch.object(tables, "CLOSE_SECONDS", 0), closing(tables.LmdbTableStore(path)) as store:
         yield store
 
 

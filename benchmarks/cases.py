@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks import writes
 from benchmarks.aged import Age
 from benchmarks.objects.peers import TUNINGS, OurObjects, PySyncObj
 from benchmarks.peers import etcd, valkey
@@ -40,7 +39,7 @@ HEADINGS: Final = {
     "batches": "Checks in lists, inside a program",
     "stores": "Single checks, beside shared stores",
     "objects": "Replicated objects",
-    "conditions": "Other loads, a fault, and the disk",
+    "conditions": "Other loads, and a fault",
     WORKERS: "Worker processes, beside redis-py",
 }
 """These groups of cases are published, each under its heading."""
@@ -151,22 +150,12 @@ def _conditions() -> list[Case]:
     failover = _short("failover", "`serve`, the leader is killed", 64, Failover)
     return [
         random,
-        replace(backlog, is_repeated=False),
+        backlog,
         delay,
         _submit(1),
         single,
         reads,
         replace(failover, figure="pause_seconds"),
-        Case(
-            "writes",
-            "`serve`, one check in 2 s",
-            1,
-            [writes.QuietSite],
-            writes.WINDOW_SECONDS,
-            MAJORITY,
-            "daily_gb",
-            is_repeated=False,
-        ),
     ]
 
 
@@ -206,7 +195,7 @@ class Ratio:
     """A figure of one case divided by that of another case, round by round.
 
     `reach` is the target, and `aim` is the more ambitious one. They are lower bounds for a rate, and upper bounds for
-    every other figure. If `against` is empty, the bounds are those of the figure itself.
+    every other figure.
     """
 
     case: str
@@ -228,7 +217,6 @@ RATIOS: Final = (
     Ratio("counter-bulk", "pysyncobj-counter-bulk", reach=4, aim=8),
     Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
     Ratio("many", "hashicorp", reach=0.65, aim=1),
-    Ratio("writes", "", reach=3, aim=1, figure="daily_gb"),
     Ratio("worker-check", "redis-py-check", reach=0.9, aim=1.5),
     Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
     Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),

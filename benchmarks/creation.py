@@ -6,12 +6,16 @@ As a script, it reads the arguments of `create` as a JSON object from its standa
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any, Final
 
 import raftcluster
 from raftcluster import StateMachine
+
+CREATE_SECONDS: Final = 60.0
 
 
 def create(
@@ -30,6 +34,16 @@ def create(
         )
     else:
         raftcluster.init(directory, cluster="benchmark", node=name, listen=listen, advertise=advertise)
+
+
+def create_with(python: Path | None, **arguments: Any) -> None:
+    """Call `create` with the Python that will run the node, because an earlier release may lack our features."""
+    if python is None:
+        create(**arguments)
+        return
+    command = [str(python), "-P", __file__]
+    done = subprocess.run(command, input=json.dumps(arguments), text=True, capture_output=True, timeout=CREATE_SECONDS)
+    assert done.returncode == 0, done.stderr
 
 
 if __name__ == "__main__":

@@ -64,8 +64,6 @@ class Sample:
     """On the disk of one node."""
     pause_seconds: float = 0.0
     """The longest time in which a connection of the load client got no decided answer."""
-    daily_gb: float = 0.0
-    """What one node writes to its disk, scaled to a day."""
     arrived: int = 0
     """The keys that were added to aged tables."""
     expired: int = 0

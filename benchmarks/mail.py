@@ -34,7 +34,8 @@ Fields = tuple[str, str | None, str, str, None, bool, bool, str]
 """The first fields of a `raftcluster.Mail`, up to `helo`."""
 
 
-def _word(number: int) -> str:
+def spell(number: int) -> str:
+    """Return a word of letters that stands for this number alone."""
     return str(number).translate(_LETTERS)
 
 
@@ -42,25 +43,29 @@ def _network(domain: int) -> str:
     return f"45.{domain // 250}.{domain % 250}"
 
 
-def write_origins(file: Path, seed: int, count: int = ORIGINS) -> None:
-    """Write `count` random origins of mail to `file`, one on each line.
+def draw_origins(seed: int, count: int) -> Iterator[str]:
+    """Yield `count` random origins of mail, each as a line.
 
     A line has the client, its name, the sender's domain, the recipient, and the place of a returning mail among the
     earlier ones.
     """
-    draw, words = Random(seed), [*map(_word, range(DOMAINS))]
-    with file.open("w") as lines:
-        for _ in range(count):
-            domain, kind = int(DOMAINS ** draw.random()) - 1, draw.random()
-            a, b, c = draw.choices(range(1, 250), k=3)
-            if kind < 0.4:
-                client = f"{_network(domain)}.{c} mail{c % 4}.{words[domain]}-mail.com"
-            elif kind < 0.5:
-                client = f"2a01:{a:x}:{b:x}::{c:x} mx.{words[domain]}-mail.com"
-            else:
-                client = f"91.{a}.{b}.{c} " + ("unknown" if kind < 0.8 else f"host-{a}-{b}-{c}.{words[a]}-isp.net")
-            recipient = f"{words[draw.randrange(RECIPIENTS)]}@example.test"
-            lines.write(f"{client} @{words[domain]}-mail.com {recipient} {draw.random()}\n")
+    draw, words = Random(seed), [*map(spell, range(DOMAINS))]
+    for _ in range(count):
+        domain, kind = int(DOMAINS ** draw.random()) - 1, draw.random()
+        a, b, c = draw.choices(range(1, 250), k=3)
+        if kind < 0.4:
+            client = f"{_network(domain)}.{c} mail{c % 4}.{words[domain]}-mail.com"
+        elif kind < 0.5:
+            client = f"2a01:{a:x}:{b:x}::{c:x} mx.{words[domain]}-mail.com"
+        else:
+            client = f"91.{a}.{b}.{c} " + ("unknown" if kind < 0.8 else f"host-{a}-{b}-{c}.{words[a]}-isp.net")
+        recipient = f"{words[draw.randrange(RECIPIENTS)]}@example.test"
+        yield f"{client} @{words[domain]}-mail.com {recipient} {draw.random()}\n"
+
+
+def write_origins(file: Path, seed: int, count: int = ORIGINS) -> None:
+    """Write the lines of `draw_origins` to `file`."""
+    file.write_text("".join(draw_origins(seed, count)))
 
 
 def txt_records() -> Iterator[tuple[str, str]]:
@@ -68,7 +73,7 @@ def txt_records() -> Iterator[tuple[str, str]]:
     yield "spf.bulk-mail.com", "v=spf1 ip4:46.1.0.0/20 ip4:46.2.0.0/20 ip4:46.3.0.0/22 ~all"
     for domain in range(DOMAINS):
         spf = f"v=spf1 ip4:{_network(domain)}.0/24 include:spf.bulk-mail.com ~all"
-        yield f"{_word(domain)}-mail.com", spf if domain % 3 < 2 else "no record"
+        yield f"{spell(domain)}-mail.com", spf if domain % 3 < 2 else "no record"
 
 
 def sender_word(name: str) -> str:
@@ -92,7 +97,7 @@ class Stream:
         self._word = word
         # A number is spelt from two tables, which is faster than to translate it.
         self._heads: list[str] = []
-        self._tails = [_word(_TAILS + number)[1:] for number in range(_TAILS)]
+        self._tails = [spell(_TAILS + number)[1:] for number in range(_TAILS)]
         self.sent = 0
 
     def take(self, count: int) -> list[Fields]:
@@ -100,7 +105,7 @@ class Stream:
         origins, backs, size, word = self._origins, self._backs, len(self._backs), self._word
         first, self.sent = self.sent, self.sent + count
         heads, tails = self._heads, self._tails
-        heads += map(_word, range(len(heads), self.sent // _TAILS + 1))
+        heads += map(spell, range(len(heads), self.sent // _TAILS + 1))
         return [
             (
                 client,

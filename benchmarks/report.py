@@ -27,13 +27,11 @@ _HEAD: Final = (
     "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | ratio |\n"
     "|---|---|--:|--:|--:|--:|--:|---|"
 )
-_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99", "daily_gb": "GB a day"}
+_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
 
 
 def progress(name: str, figure: str, sample: Sample) -> str:
     """Return one line about a sample of a case that is judged by this `figure`."""
-    if figure == "daily_gb":
-        return f"{name}: {sample.daily_gb:.2f} GB a day"
     each = 1e6 / max(1, sample.checks)
     pause = f", longest pause {sample.pause_seconds:.2f} s" if figure == "pause_seconds" else ""
     return (
@@ -61,12 +59,12 @@ def _cells(*cells: object) -> str:
 
 def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
     ours = rows[ratio.case]
-    return ours.ratios(rows[ratio.against], ratio.figure) if ratio.against else ours.values(ratio.figure)
+    return ours.ratios(rows[ratio.against], ratio.figure)
 
 
 def _measured(rows: Mapping[str, Row]) -> list[Ratio]:
     """Return the ratios of which the run has both sides."""
-    return [ratio for ratio in RATIOS if ratio.case in rows and (ratio.against in rows or not ratio.against)]
+    return [ratio for ratio in RATIOS if ratio.case in rows and ratio.against in rows]
 
 
 def _rival(ratio: Ratio, results: Results) -> str:
@@ -77,7 +75,7 @@ def verdict(ratio: Ratio, bound: float | None, rows: Mapping[str, Row]) -> str:
     """Say whether the median of a ratio is within a bound. A failed check on either side misses every bound."""
     if bound is None:
         return ""
-    has_failures = any(rows[name].errors for name in (ratio.case, ratio.against) if name)
+    has_failures = any(rows[name].errors for name in (ratio.case, ratio.against))
     is_met = not has_failures and ratio.is_within(statistics.median(_values(ratio, rows)), bound)
     return f"{'≥' if ratio.figure == 'rate' else '≤'} {bound:g} {'met' if is_met else '**missed**'}"
 
@@ -88,7 +86,7 @@ def targets(results: Results) -> str:
     lines = ["| case | figure | measured | reach | aim |", "|---|---|--:|---|---|"]
     for ratio in _measured(rows):
         if ratio.reach is not None:
-            figure = _FIGURES[ratio.figure] + (f", times {_rival(ratio, results)}" if ratio.against else "")
+            figure = f"{_FIGURES[ratio.figure]}, times {_rival(ratio, results)}"
             verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
             lines.append(_cells(f"`{ratio.case}`", figure, _spread(_values(ratio, rows)), *verdicts))
     return "\n".join(lines)
@@ -96,7 +94,7 @@ def targets(results: Results) -> str:
 
 def _ratios(name: str, results: Results) -> Iterable[str]:
     for ratio in _measured(results.rows):
-        if ratio.case == name and ratio.against:
+        if ratio.case == name:
             figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
             yield f"{figure}{_spread(_values(ratio, results.rows))} of {_rival(ratio, results)}"
 
@@ -113,10 +111,8 @@ def _line(name: str, results: Results) -> str:
         findings = [*_ratios(name, results)]
         if turnovers := [each.expired / each.arrived for each in row.samples if each.arrived]:
             findings.append(f"{_spread(turnovers)} expired for each new one")
-    elif row.figure == "pause_seconds":
-        findings = [f"a pause of {_spread(row.values(row.figure))} s"]
     else:
-        findings = [f"{_spread(row.values(row.figure))} GB written in a day"]
+        findings = [f"a pause of {_spread(row.values(row.figure))} s"]
     if row.errors:
         findings.append(f"**{row.errors} failed**")
     return _cells(

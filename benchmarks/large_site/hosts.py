@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
-import raftcluster
+from benchmarks import creation
 from raftcluster import NodeHealth
 from raftcluster.assembly.client import Client
 from raftcluster.errors import RaftclusterError
@@ -22,7 +22,6 @@ from tests.support.children import Child
 from tests.support.helpers import free_ports
 from tests.support.web_client import WebClient
 
-COMMAND: Final = str(Path(sys.executable).parent / "raftcluster")
 SAMPLE_SECONDS: Final = 0.25
 STOP_SECONDS: Final = 90.0
 """A node is killed if it takes longer to stop, as under systemd."""
@@ -38,7 +37,12 @@ class HealthSample(NamedTuple):
 class Host:
     """A host that can be started and stopped. A thread samples its health and memory. Times are `time.monotonic`."""
 
-    def __init__(self, path: Path) -> None:
+    serve_options: tuple[str, ...] = ("--web", "127.0.0.1:0")
+
+    def __init__(self, path: Path, python: Path | None = None) -> None:
+        """`python` may be the interpreter of another build, whose command then runs the node."""
+        self._python = python
+        self.command = [str(Path(python or sys.executable).with_name("raftcluster"))]
         self.path = path
         self.name = path.name
         self.policy_port = free_ports(1)[0]
@@ -49,30 +53,35 @@ class Host:
         self.is_voter = False
         self.peak_bytes = 0
         """The most anonymous memory of its process. The tables are mapped from their file, and do not count."""
-        self._control = Client(path / "control.sock")
+        self.control = Client(path / "control.sock")
         threading.Thread(target=self._watch_health, daemon=True).start()
         threading.Thread(target=self._watch_memory, daemon=True).start()
 
     def join(self, member: Host) -> None:
         """Make this host's data directory, with an invitation from `member`."""
-        address = next(row["address"] for row in member._control.status()["members"] if row["name"] == member.name)
-        raftcluster.join(
-            self.path,
-            address=("127.0.0.1", int(address.rpartition(":")[2])),
-            token=member._control.members.invite(self.name)["token"],
-            node=self.name,
-            listen=("127.0.0.1", free_ports(1)[0]),
-        )
+        address = next(row["address"] for row in member.control.status()["members"] if row["name"] == member.name)
+        self.create(address, member.control.members.invite(self.name)["token"])
+
+    def create(self, first: str = "", token: str = "") -> None:
+        """Make the data directory of a new cluster, or with a token that of a member which joins at `first`."""
+        listen = f"127.0.0.1:{free_ports(1)[0]}"
+        creation.create_with(self._python, directory=str(self.path), listen=listen, first=first, token=token)
 
     def start(self) -> None:
         """Start the process, without waiting for it."""
-        arguments = [COMMAND, "-C", str(self.path), "serve", "--policy", f"inet:127.0.0.1:{self.policy_port}"]
-        self.child = Child(self.name, [*arguments, "--web", "127.0.0.1:0"], self.log)
+        arguments = [*self.command, "-C", str(self.path), "serve", "--policy", f"inet:127.0.0.1:{self.policy_port}"]
+        self.child = Child(self.name, [*arguments, "--nameserver", "none", *self.serve_options], self.log)
 
     def stop(self) -> None:
         """Stop the process, if it runs."""
         if self.child is not None:
             self.child.stop(STOP_SECONDS)
+            self.child = None
+
+    def kill(self) -> None:
+        """End the process as a crash would, if it runs."""
+        if self.child is not None:
+            self.child.kill()
             self.child = None
 
     def empty_cache(self) -> None:
@@ -106,7 +115,7 @@ class Host:
         while True:
             is_ok = False
             with suppress(RaftclusterError):
-                status = self._control.status()
+                status = self.control.status()
                 is_ok = NodeHealth.from_status(status).exit_code == 0
                 self.is_voter = status["id"] in status["voters"]
             self.health.append(HealthSample(time.monotonic(), is_ok))

@@ -7,17 +7,16 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import raftcluster
 from benchmarks import caller, creation, mail
-from benchmarks.aged import Age
+from benchmarks.aged import Age, try_checkpoint
 from benchmarks.load import Sample, Window, allocated_bytes
 from benchmarks.peers import client
 from benchmarks.peers.nodes import NAMES, NODES, START_SECONDS, Nodes, Servers
@@ -72,17 +71,10 @@ def _age(servers: Servers, age: Age) -> None:
     """Stop the nodes, and give them aged tables."""
     directories = [servers.directory / child.name for child in servers.children]
     for child in servers.children:
-        eventually(partial(_checkpoint, servers.directory / child.name), START_SECONDS, "the state is in the tables")
+        eventually(partial(try_checkpoint, servers.directory / child.name), START_SECONDS, "the state is in the tables")
     while servers.children:
         servers.children.pop().kill()
     age.put_into(directories)
-
-
-def _checkpoint(directory: Path) -> bool:
-    """Have a node write its state to its tables, as it does for a backup. Return False if it cannot do so yet."""
-    with suppress(RaftclusterError):
-        return bool(list(Client(directory / "control.sock").stream("backup")))
-    return False
 
 
 def _with_turnover(sample: Sample, servers: Servers, age: Age) -> Sample:
@@ -128,7 +120,8 @@ class Served(Servers):
             self._names, addresses, advertised, self.policy_addresses, strict=True
         ):
             token = eventually(partial(self._invite, name), START_SECONDS, "a token") if self.children else ""
-            self._create(
+            creation.create_with(
+                self._python,
                 directory=str(self.directory / name),
                 listen=listen,
                 first=advertised[0],
@@ -152,17 +145,6 @@ class Served(Servers):
     def _wait_until_ready(self) -> None:
         for child in self.children:
             eventually(partial(self._is_ready, child), START_SECONDS, "all nodes vote and know the leader")
-
-    def _create(self, **arguments: Any) -> None:
-        """Make a node's directory with the code that will run it, because an earlier release may lack our features."""
-        if self._python is None:
-            creation.create(**arguments)
-            return
-        command = [str(self._python), "-P", creation.__file__]
-        done = subprocess.run(
-            command, input=json.dumps(arguments), text=True, capture_output=True, timeout=START_SECONDS
-        )
-        assert done.returncode == 0, done.stderr
 
     def _client(self, name: str) -> Client:
         return Client(self.directory / name / "control.sock")

@@ -30,7 +30,7 @@ def row(*samples: Sample) -> Row:
 
 def whole_run() -> Results:
     """Return a run of all published cases, each with the same two samples."""
-    samples = [sample(100, pause_seconds=pause, daily_gb=2, triplets=1000, table_bytes=500_000) for pause in (1, 2)]
+    samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (1, 2)]
     rows = {
         case.name: Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, samples)
         for group in HEADINGS
@@ -87,7 +87,7 @@ def test_names_of_cases_are_unique() -> None:
     assert len(set(names)) == len(names)
 
 
-@pytest.mark.parametrize("ratio", [ratio for ratio in RATIOS if ratio.against], ids=lambda ratio: ratio.case)
+@pytest.mark.parametrize("ratio", RATIOS, ids=lambda ratio: ratio.case)
 def test_both_sides_of_a_ratio_run_equally_long_in_three_rounds(ratio: Ratio) -> None:
     seconds = {
         case.name: case.seconds * (3 if case.is_repeated else 1) for group in groups().values() for case in group
@@ -165,7 +165,6 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     assert "release 0.2" not in page
     assert "| a pause of 1.50 (1.00-2.00) s |" in page
     assert "each of 1,000 triplets took 500 bytes" in page
-    assert "| GB a day | 2.00 (2.00-2.00) | ≤ 3 met | ≤ 1 **missed** |" in report.targets(whole_run())
     assert Results.load(tmp_path / report.SAMPLES) == whole_run()
 
 

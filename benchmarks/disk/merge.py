@@ -1,0 +1,35 @@
+"""Measures the bytes of a whole merge for each key, for the rates at which one would have to wait hours for it."""
+
+from __future__ import annotations
+
+from benchmarks.aged import ALIASES, RECORDS
+from benchmarks.disk.checkpoint import read_checkpoint
+from benchmarks.disk.rented_host import RentedHost
+from benchmarks.disk.template import opened
+from raftcluster.storage import runs
+
+
+def measure_merge(host: RentedHost) -> dict[str, float]:
+    """Merge the oldest runs of a stopped host with this checkout's code, in its slices but without pauses.
+
+    Returns the bytes that have reached the disk for each key in those runs, by table.
+    """
+    generations = read_checkpoint(host.tables).generations
+    costs = {}
+    host.sync()
+    with opened(host.tables) as environment:
+        handles = {name: environment.database(name) for name in environment.names()}
+        for table in (RECORDS, ALIASES):
+            oldest = generations[table][0]
+            with environment.reading() as transaction:
+                keys = sum(transaction.stat(handles[run])["entries"] for run in oldest.runs)
+            before = host.usage()
+            rest: runs.RunGeneration | None = oldest
+            while rest is not None:
+                with environment.write() as transaction:
+                    rest, _ = runs.sweep(transaction, handles, table, rest, runs.DEFAULT.slice_keys)
+            after = host.usage()
+            costs[table] = (after.written_bytes - before.written_bytes) / keys
+            writes = (after.writes - before.writes) / keys
+            print(f"a merge of {keys:,} keys into {table}: {costs[table]:.0f} bytes and {writes:.2f} writes for each")
+    return costs
