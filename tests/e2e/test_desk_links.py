@@ -10,10 +10,14 @@ from tests.released.releases import SINCE_0_2, install
 from tests.support.checkout import ROOT
 from tests.support.commands import run
 from tests.support.helpers import eventually
-from tests.support.served import Cluster, Served
+from tests.support.served import Cluster, Downgradable, Served
 from tests.support.web_client import WebClient, WebServed
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+class DowngradableWebServed(Downgradable, WebServed):
+    """A node with a web server that can change its version in both directions."""
 
 
 def answer(node: Served, token: str) -> int:
@@ -33,7 +37,7 @@ def restart(cluster: Cluster, node: Served, version: Path) -> None:
 
 def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
     released = install(SINCE_0_2[0], tmp_path_factory.mktemp("released"))
-    with Cluster(tmp_path, 2, WebServed) as cluster:
+    with Cluster(tmp_path, 2, DowngradableWebServed) as cluster:
         new = cluster.nodes[0]
         old = cluster.grow()
         eventually(cluster.settled)

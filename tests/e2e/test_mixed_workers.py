@@ -15,7 +15,11 @@ from tests.released.releases import SINCE_0_4, environment, install
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Served
+from tests.support.served import SECONDS, Cluster, Downgradable, Served
+
+
+class DowngradableWithWorkers(Downgradable, WithWorkers):
+    """A node with a worker socket that can change its version in both directions."""
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +29,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Served]:
-    with Cluster(tmp_path, 1, WithWorkers) as cluster:
+    with Cluster(tmp_path, 1, DowngradableWithWorkers) as cluster:
         yield cluster.nodes[0]
 
 

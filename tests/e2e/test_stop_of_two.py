@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 @pytest.fixture
 def two(tmp_path: Path) -> Iterator[served.Cluster]:
-    with served.Cluster(tmp_path, 2) as cluster:
+    with served.Cluster(tmp_path, 2, served.Downgradable) as cluster:
         cluster.grow()
         eventually(cluster.settled, served.SECONDS)
         yield cluster

@@ -160,6 +160,20 @@ class Patient(Served):
     deadline = 30.0
 
 
+class Downgradable(Served):
+    """A node that does not ask for paced expiry. So a release can take its place, as in the middle of an upgrade."""
+
+    def command(self) -> list[str]:
+        words = super().command()
+        if self.code == ROOT:
+            hold_back = (
+                "from raftcluster.mail.greylist.machine.features import FEATURES; "
+                "FEATURES.by_default.remove('raftcluster.greylist-paced-expiry')"
+            )
+            words[3] = words[3].replace("; runpy.", f"; {hold_back}; runpy.")
+        return words
+
+
 class Cluster:
     """`nodes` run unless they were ended. Use as a context manager; leaving kills what runs."""
 

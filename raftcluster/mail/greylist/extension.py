@@ -18,6 +18,7 @@ from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiti
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.mail.greylist.first_settings import FirstSettings
+from raftcluster.mail.greylist.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
@@ -85,9 +86,12 @@ class GreylistExtension(Extension, Rewindable):
         self._parts.callback(self.greylist.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)
         self._parts.callback(self._first_settings.close)
+        self._idle_expiry = IdleExpiry(host, self._machine.gate)
+        self._parts.callback(self._idle_expiry.close)
 
     def start(self) -> None:
         self._first_settings.start()
+        self._idle_expiry.start()
 
     def wait_ready(self, seconds: float) -> None:
         self._first_settings.join(seconds)

@@ -25,12 +25,13 @@ from raftcluster.mail.greylist.idn import spellings_of
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.expiry import RECORDS
 from raftcluster.mail.greylist.machine.features import FEATURES
-from raftcluster.mail.greylist.machine.machine import NAME, RecordsAct, read_acts, read_settings
+from raftcluster.mail.greylist.machine.machine import NAME, RecordsAct, read_acts, read_settings, read_totals
 from raftcluster.mail.greylist.machine.record import HEAD, NODE
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.selection import KINDS, TRIPLET, Selection
 from raftcluster.mail.greylist.machine.tombstones import read_tombstone
 from raftcluster.mail.greylist.record_file import Format, exported, loaded
+from raftcluster.mail.greylist.sweep_rounds import plan_round
 
 LOOK_ROWS: Final = 250
 """One read matches this many rows against a selection, which holds up checks for about a millisecond."""
@@ -38,8 +39,8 @@ HINTED_ROWS: Final = 2_000
 """One read looks at this many rows if it need not decode the addresses in most of them."""
 PAGE_BYTES: Final = 1 * limits.MIB
 """A page is full when its packed records have reached this size."""
-SWEEPS_AT_ONCE: Final = 8
-"""This many sweeps share the cost of a log entry, and hold up checks for some milliseconds each."""
+MAIL_SECONDS: Final = 1.0
+"""`forget` leaves room for mail for this long after the cluster's last check."""
 SWEEP_AHEAD_SECONDS: Final = 0.05
 """`forget` sweeps for this long before it waits for the slowest member, whose checks queue behind the sweeps."""
 SWEEP_SECONDS: Final = 60.0
@@ -208,6 +209,9 @@ class Records:
         selections = {str(each): each for each in map(self._selected, _spellings(named))}
         keys = [self._begin_to_forget(each, author, reason, call_deadline) for each in selections.values()]
         waited_at = time.monotonic()
+        totals = self._host.query(NAME, lambda tables, _: read_totals(tables))
+        mail_at = -math.inf
+        sweeps = 1
         while True:
             found = self._host.query(NAME, lambda tables, _: [read_tombstone(tables, key) for key in keys])
             stones = [each for each in found if each is not None]
@@ -216,10 +220,18 @@ class Records:
             yield {"forgotten": forgotten, "named": next(iter(selections)), "searched": searched}
             if searched == 1:
                 return
+            began = time.monotonic()
             with outside_once():  # A repetition needs fewer sweeps.
-                for _ in range(SWEEPS_AT_ONCE - 1):
+                for _ in range(sweeps - 1):
                     self._host.submit(NAME, ["sweep"], lambda result, error: None)
                 self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
+            now = time.monotonic()
+            former_totals = totals
+            totals = self._host.query(NAME, lambda tables, _: read_totals(tables))
+            if totals != former_totals:
+                mail_at = now
+            pause, sweeps = plan_round(sweeps, now - began, has_mail=now - mail_at < MAIL_SECONDS)
+            time.sleep(max(0.0, min(pause, end - now)))
             if time.monotonic() - waited_at >= SWEEP_AHEAD_SECONDS:
                 self._wait_for_peers(end - time.monotonic())
                 waited_at = time.monotonic()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from raftcluster.internal.machine_parts import STATE
 from raftcluster.machine import Tables
+from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
 from raftcluster.mail.greylist.machine.record import RECORDS, Record
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, GreylistTombstone
@@ -14,8 +16,11 @@ def rewind_greylist(tables: Tables, time: int) -> None:
     """Date back to `time` what seems to have happened later. Dates of expiry stay.
 
     Otherwise a sender would wait until its first attempt has come, a row would seem damaged once its next use has put
-    its times out of order, and a tombstone would cover new records.
+    its times out of order, a tombstone would cover new records, and expiry would pass over them.
     """
+    expiry.reset_cursor(tables)
+    tables.delete(STATE, pace.EXPIRED_AT)
+    tables.delete(STATE, pace.SWEPT_AT)
     for key, row in _rows(tables, RECORDS):
         record = Record.unpack(row)
         if record.first > time:

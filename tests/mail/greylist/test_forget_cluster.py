@@ -1,11 +1,11 @@
-"""Every member does the work of `forget`, so the slowest one sets its pace."""
+"""Real nodes delete records at a pace that suits the slowest member and the mail."""
 
 import threading
 
 import pytest
 
-from raftcluster import Mail
-from raftcluster.mail.greylist import records_api
+from raftcluster import Mail, testing
+from raftcluster.mail.greylist import idle_expiry, records_api, sweep_rounds
 from raftcluster.mail.greylist.machine import tombstones
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
@@ -68,3 +68,31 @@ def test_the_waits_for_other_members_share_the_deadline_of_the_call(tmp_path):
         records = records_api.Records(node, node.members.enable_feature, wait_for_peers=deadlines.append)
         assert records.forget(recipient="b@example.org", deadline=100)["forgotten"] == 50
         assert 100 > deadlines[0] > deadlines[-1]
+
+
+def test_on_a_slow_disk_forget_takes_small_steps_and_pauses_while_mail_comes(tmp_path, monkeypatch):
+    monkeypatch.setattr(sweep_rounds, "ROUND_SECONDS", 0)
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[cluster.leader()]
+        node.greylist.check_many(MAILS[:30])
+        plans = []
+
+        def plan_round(sweeps, seconds, has_mail):
+            plans.append(sweep_rounds.plan_round(sweeps, seconds, has_mail=has_mail))
+            return plans[-1]
+
+        monkeypatch.setattr(records_api, "plan_round", plan_round)
+        for _ in node.greylist.records.forgetting(recipient="nobody@example.org"):
+            node.greylist.check_many(MAILS[:1])
+        assert {sweeps for _, sweeps in plans} == {1}
+        assert all(pause > 0 for pause, _ in plans)
+        node.greylist.records.forget(recipient="nobody@example.org")
+        assert plans[-1] == (0, sweep_rounds.SWEEPS_AT_ONCE)
+
+
+def test_an_idle_cluster_deletes_all_that_has_expired(monkeypatch):
+    monkeypatch.setattr(idle_expiry, "POLL_INTERVAL", 0.05)
+    with testing.Cluster(1) as cluster:
+        cluster[0].greylist.check_many(MAILS)
+        cluster.advance(3 * 86_400)
+        eventually(lambda: cluster[0].greylist.stats()["records"] == 0)

@@ -17,11 +17,11 @@ from raftcluster import codec
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.request_ids import once, request_id
-from raftcluster.mail.greylist import record_file, records_api
+from raftcluster.mail.greylist import record_file, records_api, sweep_rounds
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.lists.rules import without_extension
-from raftcluster.mail.greylist.machine import tombstones
+from raftcluster.mail.greylist.machine import pace, tombstones
 from raftcluster.mail.greylist.machine.check import command as check_command
 from raftcluster.mail.greylist.machine.clients import CLIENTS, read_client
 from raftcluster.mail.greylist.machine.expiry import EXPIRY, RECORDS
@@ -184,6 +184,7 @@ def test_a_sweep_is_bounded_per_command_and_finishes_without_its_caller(host: Lo
     host.propose("greylist", ["forget", {"sender-domain": "example.net"}, "", "", ""])
     assert host.tables["greylist"].writes - writes < 2 * tombstones.ENTRY_ROWS
     for _ in range(3_000 // tombstones.ENTRY_ROWS):
+        host.now += pace.SHORTEST_STEP_MS
         host.entry("greylist", [])
     assert shown(greylist) == []
 
@@ -210,6 +211,7 @@ def test_a_sweep_continues_after_the_deadline(
     with pytest.raises(Unavailable, match="goes on by itself"):
         greylist.records.forget(sender_domain="example.net", deadline=1e-9)
     for _ in range(9):
+        host.now += pace.SHORTEST_STEP_MS
         host.entry("greylist", [])
     assert shown(greylist) == []
 
@@ -759,7 +761,7 @@ def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greyli
     selected = len(greylist.records.show(recipient_domain=domain)["records"])
     monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
     monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
-    monkeypatch.setattr(records_api, "SWEEPS_AT_ONCE", 2)
+    monkeypatch.setattr(sweep_rounds, "SWEEPS_AT_ONCE", 2)
     steps = greylist.records.forgetting(recipient_domain=domain)
     first = next(steps)
     assert len(greylist.records.show(recipient_domain=domain)["records"]) == selected - first["forgotten"] > 0

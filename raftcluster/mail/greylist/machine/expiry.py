@@ -5,8 +5,8 @@
 
 Every key is in the index exactly once. Rows are written once per log entry and minute, because random writes per record
 would cost as much as the records themselves. Renewing a record does not touch the index: when its time comes, it is
-deleted or entered again under its new time. So an expired record may stay for up to an hour, which `rules.decide`
-ignores. The work per log entry is bounded by the entry's own operations.
+deleted or entered again under its new time. So an expired record stays for a while, and `rules.decide` ignores it.
+`pace` says how many keys a log entry takes.
 """
 
 from __future__ import annotations
@@ -56,21 +56,42 @@ def due_minute(expires: int, time: int) -> int:
     return minute if expires - time <= DAY_MS else minute + -minute % HOUR_MINUTES
 
 
-def take_due(tables: Tables, time: int, budget: int, due: Due) -> int:
+def may_have_due(tables: ReadTables, time: int) -> bool:
+    """Return False if `take_due` has already taken all keys whose time has come."""
+    return (tables.get(STATE, _CURSOR) or b"") < _MINUTE.pack(time // MINUTE_MS + 1)
+
+
+def has_due(tables: ReadTables, time: int) -> bool:
+    """Return True if the index still has a key whose time had come at `time`."""
+    if not may_have_due(tables, time):
+        return False
+    return bool(tables.scan(EXPIRY, tables.get(STATE, _CURSOR) or b"", _MINUTE.pack(time // MINUTE_MS + 1), limit=1))
+
+
+def reset_cursor(tables: Tables) -> None:
+    """Make `take_due` start at the beginning of the index."""
+    tables.delete(STATE, _CURSOR)
+
+
+def take_due(tables: Tables, time: int, budget: int, due: Due, *, paced: bool = False) -> int:
     """Take about `budget` keys whose time has come out of the index, and return their number.
 
-    The rows that have expired are deleted, and the keys of the others are added to `due`.
+    The rows that have expired are deleted, and the keys of the others are added to `due`. A row of the index is taken
+    as a whole, unless `paced` makes the budget exact.
     """
     stop = _MINUTE.pack(time // MINUTE_MS + 1)
-    cursor = tables.get(STATE, _CURSOR) or b""
-    if cursor >= stop:
-        return 0
+    cursor = tables.get(STATE, _CURSOR) or _MINUTE.pack(0)
     taken = 0
     while taken < budget and cursor < stop:
         rows = tables.scan(EXPIRY, cursor, stop, limit=PAGE_ROWS)
         for row_key, keys in rows:
-            for at in range(0, len(keys), KEY_BYTES):
-                _take(tables, keys[at : at + KEY_BYTES], time, due)
+            end = (budget - taken) * KEY_BYTES
+            if paced and end < len(keys):
+                _take_each(tables, keys[:end], time, due)
+                tables.put(EXPIRY, row_key, keys[end:])
+                taken = budget
+                break
+            _take_each(tables, keys, time, due)
             tables.delete(EXPIRY, row_key)
             cursor = row_key + b"\0"
             taken += len(keys) // KEY_BYTES
@@ -114,6 +135,11 @@ def read_expiry(tables: ReadTables, key: bytes) -> int:
 def inspect_expiry(key: bytes, value: bytes) -> None:
     if len(key) != _EXPIRY_KEY.size or len(value) % KEY_BYTES or not 0 < len(value) <= ROW_KEYS * KEY_BYTES:
         raise ValueError("the row of the index does not hold whole keys")
+
+
+def _take_each(tables: Tables, keys: bytes, time: int, due: Due) -> None:
+    for at in range(0, len(keys), KEY_BYTES):
+        _take(tables, keys[at : at + KEY_BYTES], time, due)
 
 
 def _take(tables: Tables, key: bytes, time: int, due: Due) -> None:

@@ -31,6 +31,7 @@ FEATURES: Final = FeatureTable(
             "lists table parts",
             "lists rule wide-patterns",
         ],
+        "raftcluster.greylist-paced-expiry": ["greylist rule paced"],
         "raftcluster.greylist-senders": [
             "greylist table aliases",
             "greylist command aliases",
@@ -41,5 +42,5 @@ FEATURES: Final = FeatureTable(
             *(f"greylist choice known_senders {choice}" for choice in ("address", "domain", "none")),
         ],
     },
-    by_default=["raftcluster.greylist-senders"],
+    by_default=["raftcluster.greylist-paced-expiry", "raftcluster.greylist-senders"],
 )

@@ -45,7 +45,7 @@ from raftcluster.internal.feature_gate import GatedMachine
 from raftcluster.internal.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail import trail
-from raftcluster.mail.greylist.machine import check, clients, expiry, tombstones
+from raftcluster.mail.greylist.machine import check, clients, expiry, pace, tombstones
 from raftcluster.mail.greylist.machine.aliases import (
     ALIAS,
     ALIASES,
@@ -86,7 +86,8 @@ NAME: Final = "greylist"
 SETTINGS: Final = "settings"
 
 TICK_KEYS: Final = 64
-"""Each log entry checks this many keys for expiry, and one more for each of its checks and new aliases."""
+"""Until all members know `pace`, each log entry checks this many keys for expiry, and one more for each of its checks
+and new aliases."""
 WIDTHS_MAX: Final = 4
 """A check looks for records under this many former network widths, besides the default width."""
 
@@ -100,6 +101,8 @@ _STATE_BYTES: Final = {
     b"acts": (8,),
     b"aliases": (8,),
     b"forgotten": (16,),
+    pace.EXPIRED_AT: (8,),
+    pace.SWEPT_AT: (8,),
 }
 _CHECK: Final = check.HEAD
 _HEAD_BYTES: Final = check.HEAD.size
@@ -210,10 +213,19 @@ class GreylistMachine(GatedMachine):
             checks += count[0] + count[1]
             total = [max(0, before + more) for before, more in zip(known, count, strict=True)]
             tables.put(STATE, _TOTAL + node, _TOTAL_ROW.pack(*total))
-        taken = expiry.take_due(tables, time, TICK_KEYS + checks + aliases, due)
+        taken = 0
+        if expiry.may_have_due(tables, time):
+            if self.gate.is_hidden("greylist rule", "paced"):
+                taken = expiry.take_due(tables, time, TICK_KEYS + checks + aliases, due)
+            else:
+                taken = pace.take_due(tables, time, due)
         if due or taken:
             expiry.write_due(tables, due, taken)
-        tombstones.sweep(tables, time, tombstones.ENTRY_ROWS)
+        if tombstones.is_sweeping(tables):
+            if self.gate.is_hidden("greylist rule", "paced"):
+                tombstones.sweep(tables, time, tombstones.ENTRY_ROWS)
+            else:
+                pace.sweep(tables, time)
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
         _INSPECTIONS[table](key, value)

@@ -4,7 +4,7 @@
     state      "forgotten" -> numbers of tombstones for triplets and for patterns;
                "sweep" -> keys of the unfinished ones, in order
 
-A selected triplet is forgotten at once. Patterns need a sweep over all records: every log entry does some rows of it,
+A selected triplet is forgotten at once. Patterns need a sweep over all records: log entries advance it (see `pace`),
 and the caller of `forget` speeds it up with `sweep` commands.
 
 Copies of records that come in later (`record_merge`) are dropped if a tombstone covers them. A tombstone is kept for
@@ -37,7 +37,7 @@ OTHERS_MAX: Final = 200
 SWEEP_ROWS: Final = 1_000
 """One `sweep` command looks at this many rows, which takes some milliseconds."""
 ENTRY_ROWS: Final = 64
-"""Every log entry advances an unfinished sweep by this many rows."""
+"""A log entry advances an unfinished sweep by this many rows."""
 
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"
@@ -95,6 +95,11 @@ def forget(tables: Tables, selection: Selection, time: int, life: int) -> tuple[
             tables.put(STATE, _SWEEP, codec.pack([*unfinished, key]))
     tables.put(FORGOTTEN, key, stone.pack())
     return key, stone
+
+
+def is_sweeping(tables: ReadTables) -> bool:
+    """Return True if a sweep is unfinished."""
+    return tables.get(STATE, _SWEEP) is not None
 
 
 def sweep(tables: Tables, time: int, budget: int) -> None:

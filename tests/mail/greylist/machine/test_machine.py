@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.machine_parts import STATE
 from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.check import CHECK_BYTES, HASHED, HEAD, NULL_SENDER, CheckOutcome, command
@@ -330,6 +331,15 @@ def test_a_record_that_has_not_expired_stays_in_the_index(cluster: Cluster) -> N
     assert cluster.check(1, revision=1)[2], "it has passed before"
 
 
+@pytest.fixture
+def unpaced(cluster: Cluster) -> None:
+    """Disable all features, as while a member runs an old release."""
+    machine = GreylistMachine()
+    machine.gate = FeatureGate(LocalTables(["facts"]), machine.features)
+    cluster.machines["greylist"] = machine
+
+
+@pytest.mark.usefixtures("unpaced")
 def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: Cluster) -> None:
     for start in range(0, 4000, 500):
         cluster.entry("greylist", [check(number) for number in range(start, start + 500)])
@@ -344,6 +354,7 @@ def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: Cluster) -> None:
         assert cluster.now == began
 
 
+@pytest.mark.usefixtures("unpaced")
 def test_clean_up_keeps_up_with_a_steady_load(cluster: Cluster) -> None:
     """500 new triplets an hour, none ever comes back: the table stays as large as a window and an hour of them."""
     for hour in range(24 * 3):
