@@ -57,7 +57,9 @@ def run(directory: Path, seed: int, sizes: Sequence[int] = SIZES) -> list[dict[s
 
 def _measured(directory: Path, size: int, number: int, random: Random) -> dict[str, Any]:
     """The first generation does not count: nothing is swept before it is full."""
-    bounds = runs.RunBounds(runs=number, most_runs=number) if number else runs.RunBounds(burst_keys=NEVER)
+    bounds = (
+        runs.RunBounds(runs=number, most_runs=number) if number else runs.RunBounds(burst_keys=NEVER, large_rows=NEVER)
+    )
     generation = number * bounds.full_run(size)
     wanted = min(MOST_KEYS, max(LEAST_KEYS, generation)) // UNIT_KEYS
     store = LmdbTableStore(directory / "tables", bounds=bounds)

@@ -28,6 +28,7 @@ from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, Sto
 from raftcluster.internal import limits
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
+from raftcluster.storage.read_ahead import ReadAhead
 
 if TYPE_CHECKING:
     from lmdb import _Database
@@ -107,7 +108,7 @@ class Environment:
         """The thread that writes calls this before each transaction."""
         self.on_full: Callable[[Environment], None] = lambda env: None
         """The thread that writes calls this after a transaction for which the file could not grow."""
-        self._read_ahead = read_ahead
+        self._has_kernel_read_ahead = read_ahead
         self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
             path.mkdir(mode=0o700, exist_ok=True)
@@ -119,6 +120,7 @@ class Environment:
         self._env = self._open_lmdb(min(map_bytes, (_address_space() or 4 * map_bytes) // 4))
         try:
             sync_directory(path)  # LMDB syncs its files but not their directory entries.
+            self.read_ahead = ReadAhead(self._data_file, self._env.stat()["psize"])
         except OSError as error:
             self._env.close()
             raise StorageFailed(f"{path} cannot be synced: {error.strerror}", subject=str(path)) from error
@@ -210,6 +212,7 @@ class Environment:
     def close(self) -> None:
         """Close the environment. A further call does no harm."""
         self.is_closed = True
+        self.read_ahead.close()
         self._env.close()
 
     def _open_lmdb(self, map_bytes: int) -> lmdb.Environment:
@@ -225,7 +228,7 @@ class Environment:
                 map_size=map_bytes,
                 max_dbs=limits.TABLES,
                 max_spare_txns=1,
-                readahead=self._read_ahead,
+                readahead=self._has_kernel_read_ahead,
                 mode=0o600,
                 **({} if os.path.exists(data) and os.path.getsize(data) else _FORMAT),
             )

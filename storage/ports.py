@@ -206,6 +206,9 @@ class TableStore(Protocol):
         Reads see the same rows as before. This is cheap enough for every tick.
         """
 
+    def record_log_end(self) -> None:
+        """Record soon how much of this node's log is durable, as each unit does. The rows and the anchor stay."""
+
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Write `unit` durably, then call `done(True)`.
 

@@ -4,17 +4,18 @@
     machine.table@N   recent changes on their way into the table: `runs.py`
     checkpoint        "index"  -> the log index that the tables have reached (8 bytes, big-endian)
                       "anchor" -> the engine's state there
-                      "log"    -> durable frames of this node's log before the newest unit (8 bytes, big-endian)
+                      "log"    -> durable frames of this node's log, as last recorded (8 bytes, big-endian)
                       "runs"   -> see `runs.py`
+                      "keys …" -> see `key_files.py`
 
 **Handles.** LMDB's handle of a named database is valid in transactions that began after the creating one had ended. So
-the writer publishes handles and runs after its commit, as a new `State`. A reader takes the state, begins a
+the writer publishes handles and runs after its commit, as a new `StoreState`. A reader takes the state, begins a
 transaction, and starts again if the two do not match. Databases are emptied, never dropped: LMDB would give a dropped
 one's number to the next while readers still use it.
 
-**Filters.** A call of LMDB releases the interpreter lock and may wait 5 ms for it. So a table that gets many changes in
-bursts gets a Bloom filter of all its keys, which answers for most absent ones. The writer adds a unit's keys before it
-commits.
+**Upkeep.** Between its jobs, the checkpoint thread sweeps runs (`sweep_pace.py`), and *warms up*: it reads the file
+into the cache (`preloader.py`) and fills the filters (`filters.py`). It does all that in small slices with pauses, so
+that the disk is mostly free for the log and for look-ups. A store that is only opened to be read has no upkeep.
 
 **Installing a snapshot.** LMDB holds the pages of a transaction in memory, and cannot reuse those that it replaces. So
 a snapshot is written to a new file in small transactions, and that file then takes the place of the old one. The tick
@@ -29,9 +30,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
@@ -40,15 +40,16 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints, limits
-from raftcluster.storage import disk, runs
-from raftcluster.storage.bloom import BloomFilter
-from raftcluster.storage.environment import Environment, LmdbError, database_names, remove_drafts
-from raftcluster.storage.filter_builder import FilterBuilder
+from raftcluster.storage import disk, key_files, runs
+from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, remove_drafts
+from raftcluster.storage.filters import FilterBuilder
 from raftcluster.storage.long_reads import LongReads
 from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
+from raftcluster.storage.preloader import Preloader
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
-from raftcluster.storage.view import ANCHOR, CHECKPOINT, INDEX, State, View, read_reached
+from raftcluster.storage.sweep_pace import SweepPace
+from raftcluster.storage.view import ANCHOR, CHECKPOINT, INDEX, StoreState, View, read_reached
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
@@ -59,24 +60,12 @@ LOG: Final = b"log"
 
 RETRY_SECONDS: Final = 0.1
 """While the disk is full, a write is tried again at this interval."""
-QUIET_SECONDS: Final = 3.0
-"""After this long without a burst the store is idle, and sweeps runs even if their generation is not full."""
-REST_SECONDS: Final = 0.1
-"""An idle store pauses this long between two slices of a sweep."""
-REST_SHARE: Final = 8
-"""An idle store divides the size of its slices by this number, because the log needs the same disk."""
+IDLE_SECONDS: Final = 300.0
+"""After this long without a burst a table is idle, and its runs are swept even if their generation is not full."""
 CLOSE_SECONDS: Final = 5.0
-"""`close` sweeps runs for at most this long. The next process sweeps the rest."""
-SWEEP_DEBT: Final = 8
-"""When a sweep is late by more than this many slices, new units wait for it."""
-FILTER_KEYS: Final = 32_000_000
-"""A table gets no filter if that would need room for more keys than this. The largest filter takes 32 MiB."""
-FILTER_BITS: Final = 8
-FILTER_SHARE: Final = 64
-"""A table gets a filter only when it has at most this many rows for each key that bursts have changed.
-
-Building a filter reads all keys of the table, which is more work than the look-ups of a short burst.
-"""
+"""`close` sweeps the runs of small tables for at most this long. The next process sweeps the rest."""
+WARM_UP_PAUSE_FACTOR: Final = 2.0
+"""A slice of the warm-up is followed by a pause that is this many times as long."""
 RECENT_ROWS: Final = 64
 """A view caches at most this many rows."""
 RECENT_KEY_BYTES: Final = 16
@@ -90,7 +79,8 @@ logger = logging.getLogger(__name__)
 
 _NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]
-_Job = tuple[Unit, _Done] | tuple[int, bytes, Iterable[Chunk], _Done]
+_Job = Callable[[], bool]
+"""A job of the checkpoint thread returns False if that thread must end."""
 
 
 def _database(env: Environment, name: str, handles: Handles, transaction: Transaction) -> Database:
@@ -127,7 +117,7 @@ class LmdbTableStore:
         """
         self.health: Health = "ok"
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
-        # Nothing is read ahead, because the tables may be larger than the memory.
+        # The kernel reads nothing ahead, because the tables may be larger than the memory.
         self._open_environment = partial(Environment, path, map_bytes, read_ahead=False)
         env = self._open_environment()
         remove_drafts(path)
@@ -136,25 +126,29 @@ class LmdbTableStore:
         self._long_reads = LongReads(path, self._begin_view)
         self._replaced: list[Environment] = []
         """Snapshots have replaced these environments, which are still open."""
-        self._has_swept = False
-        """This is True if a slice has been swept since the last `renew`."""
+        self._is_view_stale = False
+        """This is True if a new view would free pages or have a new filter, although it shows the same rows."""
+        self._has_upkeep = False
+        """This is True from the first `renew` or unit on. A node has then applied what its log held at the start."""
         self._publishing = threading.Lock()
         """The checkpoint thread holds this lock from the start of a transaction until it has replaced `_state`."""
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
         self._count_log_frames = log
-        # Only the checkpoint thread changes the following attributes, down to `_keys_to_sweep`.
+        # Only the checkpoint thread changes the following attributes.
         self._bounds = bounds
-        self._builders: dict[str, FilterBuilder] = {}
-        """These fill the filters that are not complete yet, by table."""
-        self._unfiltered_keys: Counter[str] = Counter()
-        """Bursts have changed this many keys of each table while it had no filter."""
-        self._last_burst_at = 0.0
-        """The time of the last burst, by the monotonic clock."""
-        self._keys_to_sweep: float = 0
-        """This many keys must still be swept to keep pace with the units."""
+        self._opened_at = time.monotonic()
+        self._last_burst_at: dict[str, float] = {}
+        """Maps tables to the time of their last burst, by the monotonic clock."""
+        self._sweep_pace = SweepPace(bounds.slice_keys, self._opened_at)
+        self._warm_up_at = 0.0
+        """The next slice of the warm-up is due at this time."""
+        self._key_files = key_files.KeyFiles(path)
         try:
             env.database(CHECKPOINT)
             self._state = self._load_state(env)
+            self._key_files.remove_others(self._state)
+            self._preloader = Preloader(path / DATA)
+            self._filter_builder = FilterBuilder(self._state, bounds)
             self._view = self._begin_view()
         except BaseException:
             env.close()
@@ -175,7 +169,7 @@ class LmdbTableStore:
         return self._view.reached
 
     def log(self) -> int:
-        """Return how many frames of this node's log were durable before the newest unit was written.
+        """Return how many frames of this node's log were durable at the newest unit or `record_log_end`.
 
         The result is 0 if that is unknown. A log with fewer frames has lost its end.
         """
@@ -238,8 +232,11 @@ class LmdbTableStore:
         self._view = self._begin_view()
 
     def renew(self) -> None:
-        if self._has_swept:
-            self._has_swept = False
+        if not self._has_upkeep:
+            self._has_upkeep = True
+            self._queue.put(lambda: True)  # This only wakes the checkpoint thread.
+        if self._is_view_stale:
+            self._is_view_stale = False
             view = self._begin_view()
             if view.reached == self._view.reached:  # Otherwise a `refresh` is about to come.
                 view, self._view = self._view, view
@@ -251,10 +248,14 @@ class LmdbTableStore:
             self._replaced.pop().close()
 
     def checkpoint(self, unit: Unit, done: _Done) -> None:
-        self._queue.put((unit, done))
+        self._has_upkeep = True
+        self._queue.put(partial(self._checkpoint, unit, done))
+
+    def record_log_end(self) -> None:
+        self._queue.put(self._write_log_end)
 
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> None:
-        self._queue.put((index, anchor, chunks, done))
+        self._queue.put(partial(self._install, index, anchor, chunks, done))
 
     def close(self) -> None:
         """Finish the queued work, sweep runs for up to `CLOSE_SECONDS`, and close.
@@ -282,19 +283,11 @@ class LmdbTableStore:
     # --- the checkpoint thread
 
     def _run(self) -> None:
-        slice_keys = self._bounds.slice_keys
         try:
             while (job := self._next_job()) is not None:
-                if not (self._checkpoint(*job) if len(job) == 2 else self._install(*job)):
+                if not job():
                     return
-                while self._keys_to_sweep > 0 and (
-                    self._queue.empty() or self._keys_to_sweep > SWEEP_DEBT * slice_keys
-                ):
-                    moved = self._sweep(slice_keys, only_due=True)
-                    self._keys_to_sweep = self._keys_to_sweep - moved if moved else 0
-            until = time.monotonic() + CLOSE_SECONDS
-            while time.monotonic() < until and self._sweep(slice_keys, only_due=False):
-                pass
+            self._sweep_before_close()
         except RaftclusterError as error:
             self._set_health("failed", str(error))
         except Exception as error:
@@ -302,14 +295,45 @@ class LmdbTableStore:
             self._set_health("failed", f"the checkpoint thread stopped: {error!r}")
 
     def _next_job(self) -> _Job | None:
-        """Wait for the next job. When no burst has come for a while, sweep the runs slowly until there are none."""
-        while self._state.generations:
-            try:
-                return self._queue.get(timeout=REST_SECONDS)
-            except Empty:
-                if time.monotonic() - self._last_burst_at > QUIET_SECONDS:
-                    self._sweep(self._bounds.slice_keys // REST_SHARE, only_due=False, drain=True)
-        return self._queue.get()
+        """Do the upkeep that is due until there is a job, and return that."""
+        while True:
+            pause = self._keep_up() if self._has_upkeep else None
+            if not self._sweep_pace.is_late:
+                with suppress(Empty):
+                    return self._queue.get(timeout=pause)
+
+    def _keep_up(self) -> float | None:
+        """Do a slice of each kind of upkeep that is due. Return the seconds until the next, or None if all is done."""
+        due_times = []
+        now = time.monotonic()
+        if self._sweep_pace.is_late or now >= self._sweep_pace.due_at:
+            self._sweep_next(now)
+        if self._state.generations:
+            self._key_files.write_next(self._state, now)
+            due_times.append(self._sweep_pace.due_at)
+        if self._preloader.has_work or self._filter_builder.has_work:
+            if now >= self._warm_up_at:
+                self._warm_up()
+            due_times.append(self._warm_up_at)
+        return max(0.0, min(due_times) - time.monotonic()) if due_times else None
+
+    def _warm_up(self) -> None:
+        """Read a piece of the file into the cache or, after that, a slice of keys into a filter."""
+        began = time.monotonic()
+        if self._preloader.has_work:
+            self._preloader.read_piece()
+        elif completed := self._filter_builder.read_slice(self._state):
+            self._state = self._state._replace(filters=self._state.filters | completed)
+            self._is_view_stale = True
+        ended = time.monotonic()
+        self._warm_up_at = ended + WARM_UP_PAUSE_FACTOR * (ended - began)
+
+    def _write_log_end(self) -> bool:
+        # A full disk is reported by the log, and by the next unit.
+        with suppress(StorageFull), self._env.write() as transaction:
+            self._set_log_end(transaction, self._meta)
+        self._is_view_stale = True
+        return True
 
     def _checkpoint(self, unit: Unit, done: _Done) -> bool:
         """Write `unit`, and try again for as long as the disk is full.
@@ -334,9 +358,7 @@ class LmdbTableStore:
         with self._publishing:
             handles = dict(self._state.handles)
             generations = dict(self._state.generations)
-            filters = dict(self._state.filters)
             due = 0.0
-            bursts = 0
             unit_keys = sum(map(len, unit.changes.values()))
             with self._env.write() as transaction:
                 before = read_reached(transaction, self._meta)
@@ -351,87 +373,85 @@ class LmdbTableStore:
                     handle = open_database(table)
                     found = generations.get(table, ())
                     rows = transaction.stat(handle)["entries"]
-                    is_burst = self._bounds.is_burst(rows, changes, unit_keys)
+                    is_burst = self._bounds.is_burst(rows, len(changes), unit_keys) and (
+                        bool(found) or runs.is_scattered(transaction, handle, changes, self._bounds.sample_keys)
+                    )
+                    if is_burst:
+                        self._last_burst_at[table] = time.monotonic()
                     most = self._most_runs(table, handles, rows) if found or is_burst else 0
                     if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
                         most = max(1, most)
                         length = self._bounds.full_run(rows)
-                        bursts += is_burst
                         generations[table] = runs.add(transaction, open_database, table, found, changes, most, length)
                         due += runs.due(transaction, handles, generations[table][0], len(changes), most * length)
                     else:  # Neighbouring keys share pages, so sorting saves page copies.
                         runs.put_rows(transaction, handle, list(sorted_rows(changes, b"", None)))
-                    if table in filters:
-                        # Even a full filter needs the keys, because a view of this unit may begin before the new state
-                        # is published.
-                        filters[table].add(changes)
-                        if filters[table].left < 0:
-                            del filters[table]
-                    if table in self._builders:
-                        self._builders[table].filter.add(changes)
-                    if table not in filters and self._bounds.is_many(changes, unit_keys):
-                        self._unfiltered_keys[table] += len(changes)
-                        table_runs = [handles[run] for each in generations.get(table, ()) for run in each.runs]
-                        if made := self._build_filter(transaction, table, handle, table_runs):
-                            filters[table] = made
+                    self._filter_builder.add(self._state, table, changes)
                 self._set_reached(transaction, self._meta, unit.index, unit.anchor)
                 row = self._set_runs(transaction, generations)
                 failpoints.reach("tables.commit.before")
             failpoints.reach("tables.commit.after")
-            self._state = State(self._env, handles, generations, row, filters)
-        self._keys_to_sweep += due
-        if bursts:
-            self._last_burst_at = time.monotonic()
+            self._state = self._state._replace(handles=handles, generations=generations, row=row)
+        self._sweep_pace.on_unit(due, time.monotonic())
         return True
-
-    def _build_filter(
-        self, transaction: Transaction, table: str, handle: Database, table_runs: list[Database]
-    ) -> BloomFilter | None:
-        """Go on with the filter of the keys of a table and its runs, and return it once it is complete.
-
-        It has room for half as many keys again, and for two generations. A table with too many keys gets none.
-        """
-        if table not in self._builders:
-            rows = sum(transaction.stat(each)["entries"] for each in [handle, *table_runs])
-            room = rows + rows // 2 + 2 * self._bounds.generation_keys(rows)
-            if room > FILTER_KEYS or rows > FILTER_SHARE * self._unfiltered_keys[table]:
-                return None
-            self._builders[table] = FilterBuilder(BloomFilter(room, FILTER_BITS), transaction, table_runs)
-        is_complete = self._builders[table].read_slice(transaction, handle)
-        return self._builders.pop(table).filter if is_complete else None
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
         """Return how many runs each of two generations of `table` may have, so that databases are left for others."""
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 
-    def _sweep(self, keys: int, *, only_due: bool, drain: bool = False) -> int:
-        """Move a slice of about `keys` keys from runs into their table.
+    def _is_large(self, table: str) -> bool:
+        with self._env.reading() as transaction:
+            return bool(transaction.stat(self._state.handles[table])["entries"] >= self._bounds.large_rows)
 
-        Returns the number of keys, but at least 1. Returns 0 if there is nothing to move, or no space.
+    def _sweep_next(self, now: float) -> None:
+        """Sweep a slice of the first table whose runs are due."""
+        for table, generations in self._state.generations.items():
+            is_idle = now - self._last_burst_at.get(table, self._opened_at) > IDLE_SECONDS
+            if is_idle or runs.is_due(generations):
+                drain = is_idle and not self._is_large(table)
+                if moved := self._sweep(table, self._sweep_pace.slice_keys, drain=drain):
+                    self._sweep_pace.on_slice(moved, now)
+                    return
+        self._sweep_pace.on_no_slice(now)
+
+    def _sweep_before_close(self) -> None:
+        """Sweep the small tables. A large one would not be finished in time, and its next sweep would begin anew."""
+        until = time.monotonic() + CLOSE_SECONDS
+        for table in [table for table in self._state.generations if not self._is_large(table)]:
+            while table in self._state.generations and time.monotonic() < until:
+                if not self._sweep(table, self._bounds.slice_keys):
+                    return
+
+    def _sweep(self, table: str, keys: int, *, drain: bool = False) -> int:
+        """Move a slice of about `keys` keys from the runs of `table` into it.
+
+        Returns the number of keys, but at least 1. Returns 0 if there is no space.
         """
         generations = dict(self._state.generations)
-        table = next((t for t, found in generations.items() if not only_due or runs.is_due(found)), None)
-        if table is None:
-            return 0
         oldest, *newer = generations[table]
         try:
             with self._publishing:
                 state = self._state
                 row = state.row
                 with self._env.write() as transaction:
-                    remaining, moved = runs.sweep(transaction, state.handles, table, oldest, keys, drain=drain)
+                    remaining, moved = runs.sweep(
+                        transaction, state.handles, table, oldest, keys, read_ahead=state.env.read_ahead, drain=drain
+                    )
                     generations[table] = (*([remaining] if remaining else []), *newer)
                     if remaining is None:
                         for run in oldest.runs:
                             transaction.drop(state.handles[run], delete=False)
+                            key_files.forget_run(transaction, state, run)
                         if not newer:
                             del generations[table]
                         row = self._set_runs(transaction, generations)
                 self._state = state._replace(generations=generations, row=row)
         except StorageFull:
             return 0
-        self._has_swept = True
+        self._is_view_stale = True
+        if remaining is None:
+            self._key_files.remove_others(self._state)
         return max(1, moved)
 
     def _install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> bool:
@@ -479,14 +499,18 @@ class LmdbTableStore:
             draft.publish()
             failpoints.reach("snapshot.install.after")
             undo.pop_all()
-        self._state = State(draft, handles, {}, None, {})
-        self._builders.clear()
+        self._state = StoreState(draft, handles, {}, None, {})
+        self._filter_builder = FilterBuilder(self._state, self._bounds)
+        self._key_files.remove_others(self._state)
         self._replaced.append(old)
         return True
 
     def _set_reached(self, transaction: Transaction, meta: Database, index: int, anchor: bytes) -> None:
         transaction.put(INDEX, index.to_bytes(8), db=meta)
         transaction.put(ANCHOR, anchor, db=meta)
+        self._set_log_end(transaction, meta)
+
+    def _set_log_end(self, transaction: Transaction, meta: Database) -> None:
         if self._count_log_frames is not None:
             transaction.put(LOG, self._count_log_frames().to_bytes(8), db=meta)
 
@@ -505,31 +529,32 @@ class LmdbTableStore:
 
     # --- handles and views
 
-    def _load_state(self, env: Environment) -> State:
+    def _load_state(self, env: Environment) -> StoreState:
         """Return the state that the last process has left. This reads the keys of all runs, to fill their indexes."""
         handles = {name: env.database(name) for name in env.names()}
+        state = StoreState(env, handles, {}, None, {})
         with env.reading() as transaction:
             row = transaction.get(RUNS, None, handles[CHECKPOINT])
             if row is None:
-                return State(env, handles, {}, None, {})
+                return state
             try:
                 generations = {
-                    table: self._load_runs(transaction, handles, table, found)
+                    table: self._load_runs(transaction, state, table, found)
                     for table, found in runs.decode(row).items()
                 }
             except (ValueError, TypeError, LookupError, RaftclusterError) as error:
                 raise disk.corrupt(env.path, f"its list of runs is invalid: {error!r}") from error
-        return State(env, handles, generations, row, {})
+        return StoreState(env, handles, generations, row, {})
 
     def _load_runs(
-        self, transaction: Transaction, handles: Handles, table: str, found: Iterable[RunGeneration]
+        self, transaction: Transaction, state: StoreState, table: str, found: Iterable[RunGeneration]
     ) -> tuple[RunGeneration, ...]:
         """Return the generations of `table` with their indexes filled."""
-        room = self._bounds.generation_keys(transaction.stat(handles[table])["entries"])
+        room = self._bounds.generation_keys(transaction.stat(state.handles[table])["entries"])
         loaded = tuple(each.emptied(room) for each in found)
         for generation in loaded:
             for ordinal, run in enumerate(generation.runs, 1):
-                generation.index.enter(runs.keys_of(transaction, handles[run]), ordinal)
+                generation.index.enter(self._key_files.read(transaction, state, generation, run), ordinal)
         return loaded
 
     def _begin_view(self) -> View:

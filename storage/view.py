@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice, takewhile
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster.internal import limits
@@ -23,13 +25,17 @@ CHECKPOINT: Final = "checkpoint"
 INDEX: Final = b"index"
 ANCHOR: Final = b"anchor"
 
+PAGING_ROWS: Final = 100
+"""A scan of a large table for this many rows or more, and without an end, is taken for a page of a longer read."""
+PAGING_TABLE_ROWS: Final = 100_000
+"""A table counts as large for that with this many rows."""
 SAMPLE_ROWS: Final = 256
 """The size of a table is estimated from this many of its rows."""
 ROW_WIRE_BYTES: Final = 5
 """In a snapshot, a small row takes this many bytes beside its key and its value."""
 
 
-class State(NamedTuple):
+class StoreState(NamedTuple):
     """Describes the databases as a transaction of the checkpoint thread has left them."""
 
     env: Environment
@@ -44,13 +50,22 @@ class State(NamedTuple):
     """
 
 
+class _Paging(NamedTuple):
+    """Holds the last page of a long read, which the next one continues."""
+
+    table: str
+    rows: list[Row]
+    """These rows have been read. The caller may have used only the first of them."""
+    later_rows: Iterator[Row]
+
+
 class View:
     """Shows one durable state of the tables, in a read transaction.
 
     Only one thread at a time may use it. It leaves LMDB's errors for the store to translate.
     """
 
-    def __init__(self, transaction: Transaction, state: State) -> None:
+    def __init__(self, transaction: Transaction, state: StoreState) -> None:
         self.env = state.env
         handles = state.handles
         self.handles = handles
@@ -61,6 +76,8 @@ class View:
             for table, found in state.generations.items()
         }
         """Maps each table that has runs to its generations, the newest first. In each, the oldest run comes first."""
+        self._state = state
+        self._paging: _Paging | None = None
         self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
         """Caches small rows, because each log entry reads the same few, and a view never changes."""
@@ -75,11 +92,14 @@ class View:
     def abort(self) -> None:
         self.recent.clear()
         self._gaps.clear()
+        self._paging = None
         self.transaction.abort()
 
     def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
         if table not in self.handles or limit <= 0 or self._is_in_gap(table, start, stop):
             return []
+        if stop is None and self._is_page(table, start, limit):
+            return self._page(table, start, limit)
         begin = start[: limits.KEY_BYTES]
         rows = self.rows(table, begin, behind=begin < start)
         first = list(islice(rows, 1))
@@ -88,6 +108,33 @@ class View:
         if stop is not None:
             rows = takewhile(lambda row: row[0] < stop, rows)
         return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
+
+    def _is_page(self, table: str, start: bytes, limit: int) -> bool:
+        """Return True if a scan without an end is probably one of many that read a large table from end to end."""
+        is_usual = type(start) is bytes and len(start) <= limits.KEY_BYTES and type(limit) is int
+        return (
+            is_usual
+            and PAGING_ROWS <= limit <= PAGING_TABLE_ROWS
+            and self.transaction.stat(self.handles[table])["entries"] >= PAGING_TABLE_ROWS
+        )
+
+    def _page(self, table: str, start: bytes, limit: int) -> list[Row]:
+        """Return `limit` rows from `start` on, with the cursors of the last page if this one continues it.
+
+        New cursors would have to find their place in each run, and their read-ahead would begin small again.
+        """
+        last = self._paging
+        self._paging = None  # After an error, the cursors are at an unknown place.
+        if last is not None and last.table == table and last.rows[0][0] <= start <= last.rows[-1][0] + b"\0":
+            rows = last.rows[bisect_left(last.rows, start, key=itemgetter(0)) :]
+            later_rows = last.later_rows
+        else:
+            rows = []
+            later_rows = self.rows(table, start)
+        rows += islice(later_rows, max(0, limit - len(rows)))
+        if len(rows) >= limit:
+            self._paging = _Paging(table, rows, later_rows)
+        return rows[:limit]
 
     def _is_in_gap(self, table: str, start: bytes, stop: bytes | None) -> bool:
         """Return True if the last scan has shown that the table has no row with start <= key < stop."""
@@ -107,7 +154,13 @@ class View:
 
     def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
         """Return the rows with key >= start in key order, or those with key > start if `behind` is True."""
-        return runs.table_rows(self.transaction, self.handles[table], self._runs_of(table), start, behind=behind)
+
+        def rows_of(name: str) -> Iterator[Row]:
+            rows = runs.rows_from(self.transaction, self.handles[name], start, behind=behind)
+            return self.env.read_ahead.along(rows, self.transaction, name)
+
+        oldest_first = [run for generation in self._state.generations.get(table, ()) for run in generation.runs]
+        return runs.table_rows(rows_of(table), [rows_of(run) for run in reversed(oldest_first)])
 
     def _runs_of(self, table: str) -> list[Database]:
         """Return the runs of the table, the newest first."""

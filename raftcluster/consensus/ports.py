@@ -53,13 +53,13 @@ class Timing:
     check_quorum: float = limits.CHECK_QUORUM_SECONDS
     """A leader steps down when no majority has answered it for this long."""
     checkpoint: float = limits.CHECKPOINT_SECONDS
-    """A checkpoint is due this long after the previous one began, unless the node is quiet."""
+    """At this interval a node writes a checkpoint if one is due, and otherwise only its commit index."""
     resend: float = limits.RESEND_SECONDS
     """A follower forwards an operation again when it has had no result for this long."""
     compare: float = limits.COMPARE_SECONDS
     """The table comparer begins a round this often."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
-    """A node that has applied little since its last checkpoint puts the next one off until that one is this old."""
+    """A checkpoint is due when the last one is this old, however little has changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Bounds:
     queue_bytes: int = limits.LEADER_QUEUE_BYTES
     """A leader also drops operations while those that wait have this many bytes."""
     checkpoint_keys: int = limits.CHECKPOINT_KEYS
-    """A checkpoint begins early when this many changed keys are in memory, unless few entries have changed them."""
+    """A checkpoint is due when this many keys have changed since the last one, or this many entries were applied."""
     overlay_keys: int = limits.OVERLAY_KEYS
     """Nothing is applied while this many changed keys are in memory."""
     ring: int = limits.RING_RESULTS

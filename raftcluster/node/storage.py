@@ -11,10 +11,8 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.environment import DATA
 from raftcluster.storage.local import LocalStore
 from raftcluster.storage.log import LogStore
-from raftcluster.storage.preloader import Preloader
 from raftcluster.storage.tables import LmdbTableStore
 
 
@@ -35,9 +33,6 @@ class NodeStorage:
         # The event log comes first, because the troubles of the others are events.
         recorder = Recorder(EventLog(directory.events), facts, outlet, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
-
-        # This begins early, because opening the tables reads all of their runs.
-        undo.enter_context(closing(Preloader(directory.tables / DATA))).start()
 
         # The log keeps every entry until the tables have it, so the two must fit together.
         self.log = undo.enter_context(closing(LogStore(directory.log)))

@@ -24,7 +24,7 @@ ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 
 def test_a_node_that_slept_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with Cluster(tmp_path, 3, bounds=Bounds(absent_seconds=0)) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         last = cluster.nodes[sleeper].status()["last_index"]
         cluster.stop(sleeper)
@@ -73,7 +73,7 @@ def write(cluster: Cluster, count: int, value: str = "") -> None:
 
 def test_a_leader_that_reboots_needs_no_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "raftcluster.node")
-    with Cluster(tmp_path, 3, bounds=Bounds(keep_entries=2)) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=10, keep_entries=2)) as cluster:
         write(cluster, 1)
         absent = cluster.leader()
         cluster.stop(absent)
@@ -94,7 +94,9 @@ def test_a_slow_copy_is_shown_and_waited_for_by_no_check_and_an_alarm_says_when_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line_is_free = threading.Event()
-    with Cluster(tmp_path, 3, bounds=Bounds(keep_entries=2, absent_seconds=0, hold_bytes=200_000)) as cluster:
+    with Cluster(
+        tmp_path, 3, bounds=Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0, hold_bytes=200_000)
+    ) as cluster:
         absent = next(number for number in cluster.nodes if number != cluster.leader())
         cluster.stop(absent)
         last = cluster.nodes[cluster.leader()].status()["last_index"]

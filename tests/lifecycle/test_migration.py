@@ -172,7 +172,7 @@ def test_a_node_that_missed_the_migration_needs_it(
     """So does one that missed a feature, which it learns of only from a peer's entries or snapshot."""
     new: dict[str, Any] = {
         "features": ["test.new"],
-        "bounds": Bounds(keep_entries=0, absent_seconds=0) if by_snapshot else None,
+        "bounds": Bounds(checkpoint_keys=1, keep_entries=0, absent_seconds=0) if by_snapshot else None,
     }
     with Cluster(tmp_path, 3, lambda: BEFORE) as cluster:
         last = restart(cluster, 2, DURING, **new)

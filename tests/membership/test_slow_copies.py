@@ -45,7 +45,9 @@ def test_hosts_that_catch_up_do_not_cut_each_other_off(
     addresses = [("127.0.0.1", port) for port in free_ports(3)]
     raftcluster.init(tmp_path / "mx1", cluster="test", node="mx1", listen=addresses[0], mail=False)
     with ExitStack() as running:
-        first = running.enter_context(raftcluster.Node.open(tmp_path / "mx1", bounds=Bounds(keep_entries=0)))
+        first = running.enter_context(
+            raftcluster.Node.open(tmp_path / "mx1", bounds=Bounds(checkpoint_keys=1, keep_entries=0))
+        )
         running.callback(may_copy.set)
         eventually(has_cut_its_log)
         for number in (2, 3):

@@ -15,14 +15,14 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def test_an_idle_node_frees_the_pages_of_its_sweeps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(runs.RunBounds, "is_burst", lambda *_: True)
+    monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     with Cluster(tmp_path, 1, timing=Timing(quiet_checkpoint=0.0)) as cluster:
         (node,) = cluster.nodes.values()
         node.config.set("a/b", 1, deadline=SECONDS)
         store = node._storage.tables
         eventually(lambda: (store.anchor() or (0,))[0] == node.status()["last_index"], SECONDS, "the last checkpoint")
         assert store._view.generations
-        monkeypatch.setattr(tables, "QUIET_SECONDS", 0.0)
-        monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+        monkeypatch.setattr(tables, "IDLE_SECONDS", 0.0)
         eventually(lambda: not store._view.generations, SECONDS, "a view of the swept tables")

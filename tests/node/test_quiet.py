@@ -1,8 +1,9 @@
-"""A quiet node puts its checkpoints off and overwrites its receipts in place, and loses nothing by that."""
+"""A node puts its checkpoints off and overwrites its receipts in place, and loses nothing by that."""
 
 from __future__ import annotations
 
 import json
+import shutil
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -10,8 +11,9 @@ from typing import Any
 import pytest
 
 from raftcluster import Node
-from raftcluster.consensus.ports import Timing
+from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.consensus.receipts import Evidence
+from raftcluster.errors import StorageFailed
 from raftcluster.internal import limits
 from raftcluster.node.exclusions import evidence_parts
 from raftcluster.storage.sector_file import SectorFile
@@ -57,20 +59,48 @@ def test_after_a_crash_of_all_a_node_alone_has_what_only_its_log_holds(tmp_path:
             cluster.stop(number)
 
 
-def test_a_checkpoint_is_not_put_off_for_many_entries_large_ones_or_the_clusters_record(tmp_path: Path) -> None:
+def test_the_tables_record_the_end_of_the_log_between_two_checkpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REPLAY_SECONDS", float("inf"))
     with Cluster(tmp_path, 1, timing=SOON) as cluster:
+        node = cluster.nodes[0]
+        base = checkpoint(node)
+        node.config.set("a/b", "first")
+        shutil.copytree(cluster.path(0) / "log", tmp_path / "earlier log")
+        frames = node._storage.log.written
+        for number in range(limits.LOG_END_ENTRIES + 1):
+            node.config.set("a/b", number)
+        eventually(lambda: node._storage.tables.log() > frames, SECONDS, "the end of the log")
+        assert node.status()["checkpoint_index"] == base
+        cluster.nodes.pop(0).kill()
+        shutil.copytree(tmp_path / "earlier log", cluster.path(0) / "log", dirs_exist_ok=True)
+        with pytest.raises(StorageFailed, match="log"):
+            cluster.start(0)
+
+
+def test_a_checkpoint_is_not_put_off_for_many_large_or_slow_changes_or_the_clusters_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "CHECKPOINT_BYTES", 80_000)
+    with Cluster(tmp_path, 1, timing=SOON, bounds=Bounds(checkpoint_keys=100)) as cluster:
         node = cluster.nodes[0]
 
         base = checkpoint(node)
-        for number in range(limits.QUIET_ENTRIES + 1):
+        for number in range(100):
             node.config.set("a/b", number)
         eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "a checkpoint of many entries")
 
         base = checkpoint(node)
-        for number in range(9):
-            node.config.set("a/b", str(number) * (limits.QUIET_BYTES // 8))
-        assert node.status()["applied_index"] - base < limits.QUIET_ENTRIES
+        for number in range(4):
+            node.config.set("a/b", str(number) * (limits.CHECKPOINT_BYTES // 4))
         eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "a checkpoint of large entries")
+
+        base = checkpoint(node)
+        with monkeypatch.context() as impatient:
+            impatient.setattr(limits, "REPLAY_SECONDS", 1e-9)
+            node.config.set("a/b", "slow")
+            eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "a checkpoint of a slow entry")
 
         base = checkpoint(node)
         node.members.invite("mx1")

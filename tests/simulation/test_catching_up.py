@@ -125,6 +125,24 @@ def test_a_returning_member_looks_at_its_links_while_it_applies_what_it_has_miss
     assert lab.history("n3") == lab.history("n1")
 
 
+def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its_disk():
+    lab = without_n3()
+    returning = lab.nodes["n3"]
+    lab.link("n1", "n3")
+    lab.beat("n1")
+    lab.give("n1", "n3")
+    now = returning.ports.now
+    apply = returning.applier.apply
+    waits = []
+    returning.ports = replace(returning.ports, now=lambda: now() + sum(waits))
+    returning.applier.apply = lambda entry: waits.append(0.6 * limits.CATCH_UP_STEP_SECONDS) or apply(entry)
+    returning.step()
+    assert len(waits) == 2
+    while returning.pause() == 0:
+        lab.tick("n3")
+    assert lab.history("n3") == lab.history("n1")
+
+
 @pytest.mark.parametrize("profile", ["static", "snapshot", "adversarial", "membership_snapshot", "full_disk"])
 def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)

@@ -39,7 +39,7 @@ KNOWN: Final = 4000
 CUT_EVERY_SECONDS: Final = 900.0
 CUT_SECONDS: Final = 120.0
 SAMPLE_SECONDS: Final = 1800.0
-BOUNDS: Final = Bounds(ring=1000, keep_entries=20, keep_bytes=20_000)
+BOUNDS: Final = Bounds(checkpoint_keys=200, ring=1000, keep_entries=20, keep_bytes=20_000)
 """Small enough to be reached in the first hour, and for whoever was cut off to need a snapshot."""
 OPTIONS: Final = Options(voters=NODES, disks=("fast",), bounds=BOUNDS)
 SHARE, SLACK_OBJECTS, SLACK_BYTES = 0.05, 500, 100_000

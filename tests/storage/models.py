@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from raftcluster.storage.ports import LogImage, Record, TableStore, Unit
 from raftcluster.storage.runs import RunBounds
 
-TINY = RunBounds(burst_keys=1, burst_share=0, run_keys=5, runs=2, slice_keys=3)
+TINY = RunBounds(burst_keys=1, burst_share=0, run_keys=5, runs=2, slice_keys=3, sample_keys=0)
 """Every unit is a burst, and some generation of runs is always being swept."""
 
 Tables = dict[str, dict[bytes, bytes]]

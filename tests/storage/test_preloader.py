@@ -1,4 +1,4 @@
-"""A node that starts reads its tables once, as far as the host's memory allows."""
+"""A node that starts reads its tables once, if the host's memory allows."""
 
 from __future__ import annotations
 
@@ -43,14 +43,15 @@ def test_a_node_reads_its_tables_when_it_starts(tmp_path: Path, bytes_read: Coun
         eventually(lambda: bytes_read[tables.st_ino] >= tables.st_size)
 
 
+@pytest.mark.parametrize(("memory", "wanted"), [(200_000, 100_000), (199_000, 0)])
 def test_half_of_the_memory_is_left_to_others(
-    tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch, memory: int, wanted: int
 ) -> None:
     file = tmp_path / "data.mdb"
     file.write_bytes(bytes(100_000))
     with monkeypatch.context() as small_host:
-        small_host.setattr(os, "sysconf", {"SC_PHYS_PAGES": 90, "SC_PAGE_SIZE": 1_000}.get)
+        small_host.setattr(os, "sysconf", {"SC_PHYS_PAGES": memory // 1_000, "SC_PAGE_SIZE": 1_000}.get)
         reader = Preloader(file)
-    reader.start()
-    reader.join()
-    assert bytes_read[file.stat().st_ino] == 45_000
+    while reader.has_work:
+        reader.read_piece()
+    assert bytes_read[file.stat().st_ino] == wanted

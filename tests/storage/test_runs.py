@@ -5,10 +5,12 @@ from __future__ import annotations
 import random
 import shutil
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import lmdb
@@ -18,7 +20,7 @@ from hypothesis import strategies as st
 
 from raftcluster.errors import StorageFailed
 from raftcluster.internal import limits
-from raftcluster.storage import runs, tables
+from raftcluster.storage import filters, key_files, runs, sweep_pace, tables
 from raftcluster.storage.ports import Unit
 from raftcluster.storage.rows import merged_rows, sorted_rows
 from raftcluster.storage.tables import LmdbTableStore
@@ -99,6 +101,16 @@ class Written:
             state = self.store._state
             return [transaction.stat(state.handles[run])["entries"] for run in sorted(self.runs)]
 
+    def filter(self, other_than: object = None) -> Any:
+        """Wait for a complete filter of the table, and return it."""
+
+        def found() -> Any:
+            self.store.renew()
+            current = self.store._view.filters.get("a.one")
+            return None if current is other_than else current
+
+        return eventually(found, what="the filter")
+
     def check(self) -> None:
         """By all ways to read."""
         store = self.store
@@ -124,14 +136,14 @@ class Written:
 def come_to_rest(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     """Wait until all runs are swept."""
     with monkeypatch.context() as patch:
-        patch.setattr(tables, "QUIET_SECONDS", 0.0)
-        patch.setattr(tables, "REST_SECONDS", 0.001)
+        patch.setattr(tables, "IDLE_SECONDS", 0.0)
+        patch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
         eventually(lambda: not written.runs, what="the table at rest")
 
 
 @pytest.fixture
 def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Written]:
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))  # runs stay, however long a test takes
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))  # runs stay, however long a test takes
     found = Written(tmp_path, SEED)
     yield found
     found.store.close()
@@ -186,9 +198,10 @@ def test_closing_sweeps_all_runs(written: Written, tmp_path: Path) -> None:
 
 def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The stored generations have more runs than the new bounds allow, and so more names are taken."""
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     store = LmdbTableStore(
-        tmp_path / "old", bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=9, slice_keys=1)
+        tmp_path / "old",
+        bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=9, slice_keys=1, sample_keys=0),
     )
     rows: dict[bytes, bytes | None] = {}
     answers: list[bool] = []
@@ -199,7 +212,8 @@ def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: 
     shutil.copytree(tmp_path / "old", tmp_path / "new")  # as after a crash
     store.close()
     store = LmdbTableStore(
-        tmp_path / "new", bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=1, slice_keys=1)
+        tmp_path / "new",
+        bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=1, slice_keys=1, sample_keys=0),
     )
     assert len(store._state.generations["a.one"][0].runs) > 2
     for index in range(10, 20):
@@ -219,7 +233,7 @@ def test_generations_grow_with_their_table() -> None:
 
 
 def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
     written = Written(tmp_path, SEED, bounds)
     most = 0
@@ -235,30 +249,41 @@ def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pyte
 def test_a_filter_that_is_filled_over_many_units_has_every_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr("raftcluster.storage.filter_builder.SLICE_KEYS", 300)
+    monkeypatch.setattr(filters, "SLICE_SECONDS", 0.0)
+    monkeypatch.setattr(filters, "PART_KEYS", 300)
+    read_slice = filters.FilterBuilder.read_slice
+    allowed = threading.Semaphore(0)
+    monkeypatch.setattr(
+        filters.FilterBuilder, "read_slice", lambda *given: read_slice(*given) if allowed.acquire(timeout=0.001) else {}
+    )
     written = Written(tmp_path, seed)
-    completed = 0
+    completed = []
+
+    def has_three_filters() -> bool:
+        allowed.release()  # There is one slice for each unit.
+        written.burst(written.chance.choice((5, 100)))
+        if found := written.store._view.filters.get("a.one"):
+            assert all(map(found.may_have, written.rows))
+            found.left = -1  # The next filter begins while the table has runs.
+            completed.append(found)
+        return len(set(completed)) == 3
+
     with closing(written.store):
-        assert not written.store._view.filters
-        for _ in range(50):
-            written.burst(written.chance.choice((5, 100)))
-            if found := written.store._view.filters.get("a.one"):
-                assert all(map(found.may_have, written.rows))
-                completed += 1
-                found.left = -1  # The next filter begins while the table has runs.
-    assert completed > 1
+        eventually(has_three_filters, 60)
 
 
-def test_a_large_table_gets_a_filter_only_when_the_bursts_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "FILTER_SHARE", 4)
-    written = Written(tmp_path, 1)
+def test_a_table_gets_its_filter_without_any_change(written: Written, tmp_path: Path) -> None:
     written.store.close()
     written.store = LmdbTableStore(tmp_path, bounds=SMALL)
-    with closing(written.store):
-        written.burst(100)
-        assert not written.store._view.filters
-        written.burst(300)
-        assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
+    after_start = written.filter()
+    assert all(map(after_start.may_have, written.rows))
+
+    rows = [(b"installed %03d" % number, b"") for number in range(100)]
+    answers: list[bool] = []
+    written.store.install(9, b"anchor", [("a.one", rows)], answers.append)
+    eventually(lambda: answers)
+    written.store.refresh()
+    assert all(written.filter(other_than=after_start).may_have(key) for key, _ in rows)
 
 
 def test_a_scan_finds_the_same_rows_whatever_was_scanned_before(written: Written) -> None:
@@ -272,24 +297,14 @@ def test_a_scan_finds_the_same_rows_whatever_was_scanned_before(written: Written
             assert found == [key for key in keys if start <= key < stop][:3]
 
 
-def test_a_full_filter_is_replaced(written: Written) -> None:
-    seen = []
-    for _ in range(60):
-        written.burst(150)
-        found = written.store._view.filters["a.one"]
-        assert all(map(found.may_have, written.rows))
-        if found not in seen:
-            seen.append(found)
-    written.check()
-    assert len(seen) > 1 and all(each.left > -SMALL.run_keys * SMALL.runs for each in seen)
-
-
-def test_a_filter_that_few_changes_have_filled_is_dropped(written: Written) -> None:
-    written.store._view.filters["a.one"].left = 15
-    written.burst(10)
-    assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
+def test_a_full_filter_serves_until_it_is_replaced(written: Written) -> None:
+    full = written.filter()
+    full.left = 15
     written.burst(30)
-    assert written.store._view.filters.get("a.one") is None
+    assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
+    new = written.filter(other_than=full)
+    assert new.left > 0
+    assert all(map(new.may_have, written.rows))
     written.check()
 
 
@@ -304,7 +319,7 @@ def test_a_view_finds_new_keys_before_their_state_is_published(
             store.refresh()
             seen.append({key: store.get("a.one", key) for key in rows})
 
-    store._view.filters["a.one"].left = 0
+    written.filter().left = 0
     monkeypatch.setattr(tables.failpoints, "reach", read)
     store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
     assert eventually(lambda: answers) == [True] and seen == [rows]
@@ -336,7 +351,7 @@ def test_closing_stops_sweeping_after_its_time_limit(
 
 def test_emptied_runs_are_used_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A table's own emptied runs must not count as databases of other tables."""
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 2 * (len(("checkpoint", "a.one")) + 2 * SMALL.runs))
     written = Written(tmp_path, SEED)
     with closing(written.store):
@@ -353,10 +368,12 @@ def test_the_runs_of_many_tables_leave_databases_for_other_tables(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit on LMDB databases holds for the runs of all tables together."""
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 32)
     names = [f"a.t{number}" for number in range(8)]
-    bounds = runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=2, most_runs=5, rows_a_run=5, slice_keys=1)
+    bounds = runs.RunBounds(
+        burst_keys=1, burst_share=0, run_keys=1, runs=2, most_runs=5, rows_a_run=5, slice_keys=1, sample_keys=0
+    )
     with closing(LmdbTableStore(tmp_path, bounds=bounds)) as store:
         answers: list[bool] = []
         for index in range(1, 30):
@@ -370,8 +387,8 @@ def test_the_runs_of_many_tables_leave_databases_for_other_tables(
 
 
 def test_an_idle_store_sweeps_its_runs(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "QUIET_SECONDS", 0.0)
-    monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+    monkeypatch.setattr(tables, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     for _ in range(5):
         written.burst(150)
         written.check()
@@ -403,6 +420,7 @@ def test_the_file_does_not_grow_while_an_idle_store_sweeps(
         written.store.renew()  # as the tick thread does between two slices
         return real(*arguments, **options)
 
+    monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     for index in (2, 3):
         changes = {bytes([index]) + written.chance.randbytes(8): bytes(500) for _ in range(400)}
         written.store.checkpoint(Unit(index, {"a.one": dict(changes)}, b"anchor"), lambda _: None)
@@ -422,7 +440,7 @@ def test_runs_that_are_partly_drained_survive_a_killed_process(written: Written,
     for _ in range(3):
         written.burst(150)
     rows = sum(written.lengths())
-    assert written.store._sweep(64, only_due=False) and written.store._sweep(64, only_due=False, drain=True)
+    assert written.store._sweep("a.one", 64) and written.store._sweep("a.one", 64, drain=True)
     assert sum(written.lengths()) < rows
     (tmp_path / "copy").mkdir()
     shutil.copy(tmp_path / "data.mdb", tmp_path / "copy")
@@ -438,15 +456,15 @@ def test_a_renewed_view_shows_no_newer_unit(written: Written) -> None:
     before = sorted(written.rows.items())
     written.burst(150, wait=False)
     eventually(lambda: written.store._state.generations and sum(written.lengths()) > 300, what="the unit")
-    assert written.store._sweep(8, only_due=False)
+    assert written.store._sweep("a.one", 8)
     written.store.renew()
     assert written.store.scan("a.one", limit=10**6) == before
 
 
 def test_runs_are_swept_while_a_few_changes_keep_coming(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     """A few changes are no burst, although they go into the run."""
-    monkeypatch.setattr(tables, "QUIET_SECONDS", 0.2)
-    monkeypatch.setattr(tables, "REST_SECONDS", 0.001)
+    monkeypatch.setattr(tables, "IDLE_SECONDS", 0.2)
+    monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     written.burst(200)
 
     def moved() -> bool:
@@ -515,6 +533,7 @@ def test_a_view_never_uses_the_filters_of_earlier_runs_with_the_same_names(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runs are swept and created again between reading the published state and beginning the transaction."""
+    monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: 1))  # Both get the same number.
     written.burst(150)
     before, read = written.store._state, written.store._env.read
 
@@ -544,10 +563,92 @@ def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: byte
         LmdbTableStore(tmp_path)
 
 
-def test_few_changes_of_a_busy_unit_count_as_many_if_they_are_scattered() -> None:
-    chance, bounds = random.Random(SEED), runs.DEFAULT
-    scattered = {chance.randbytes(16): b"" for _ in range(bounds.burst_keys // 4)}
-    neighbours = {number.to_bytes(8): b"" for number in range(bounds.burst_keys // 4)}
-    assert bounds.is_many(scattered, bounds.burst_keys)
-    assert not bounds.is_many(scattered, len(scattered))
-    assert not bounds.is_many(neighbours, bounds.burst_keys)
+@pytest.mark.parametrize(
+    ("rows", "keys", "unit_keys", "is_burst"),
+    [
+        (100_000, 512, 2_048, True),
+        (100_000, 512, 512, False),
+        (100_000, 30, 100, False),
+        (1_000, 4_000, 4_000, False),
+        (11_000_000, 30, 100, True),
+        (11_000_000, 1, 8_000, False),
+    ],
+)
+def test_the_larger_the_table_the_fewer_changes_are_a_burst(rows, keys, unit_keys, is_burst) -> None:
+    assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
+
+
+def test_changes_at_the_ends_of_a_queue_need_no_run(written: Written) -> None:
+    taken = dict.fromkeys(sorted(written.rows)[:100])
+    added = {b"\xf0 job %03d" % number: b"" for number in range(100)}
+    answers: list[bool] = []
+    written.store.checkpoint(Unit(2, {"a.one": taken | added}, b"anchor"), answers.append)
+    assert eventually(lambda: answers) == [True]
+    assert not written.runs
+
+
+@pytest.mark.parametrize("days", [1.1, -1.1])
+def test_runs_are_swept_after_a_day_also_across_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: float
+) -> None:
+    bounds = replace(SMALL, large_rows=500)
+    written = Written(tmp_path, SEED, bounds)
+    written.burst(20)
+    written.store.close()
+    written.store = LmdbTableStore(tmp_path, bounds=bounds)
+    with closing(written.store):
+        assert not runs.is_due(written.store._state.generations["a.one"])
+        monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: time.time() + days * 86_400))
+        written.store.renew()
+        eventually(lambda: not written.runs)
+        written.check()
+
+
+@pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
+def test_a_start_reads_only_the_runs_without_a_valid_key_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str | None
+) -> None:
+    monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)
+    bounds = replace(SMALL, runs=9, large_rows=500)
+    written = Written(tmp_path, SEED, bounds)
+    for _ in range(3):
+        written.burst(200)
+    first = tmp_path / "a.one@0.keys"
+    second = tmp_path / "a.one@1.keys"
+    eventually(second.exists)
+    written.store.close()
+    if fault == "missing":
+        first.unlink()
+    elif fault == "empty":
+        first.write_bytes(b"")
+    elif fault == "swapped":
+        shutil.copy(second, first)
+    elif fault:
+        with lmdb.open(str(tmp_path), max_dbs=600) as env, env.begin(env.open_db(b"a.one@0"), write=True) as run:
+            run.put(b"other", b"+row")
+        written.rows[b"other"] = b"row"
+
+    read = []
+    read_run = key_files._read_run
+    monkeypatch.setattr(key_files, "_read_run", lambda *given: read.append(given[-1]) or read_run(*given))
+    written.store = LmdbTableStore(tmp_path, bounds=bounds)
+    with closing(written.store):
+        assert read == (["a.one@0", "a.one@2"] if fault else ["a.one@2"])
+        assert {key: written.store.get("a.one", key) for key in written.rows} == written.rows
+        written.store.renew()
+        come_to_rest(written, monkeypatch)
+        eventually(lambda: not list(tmp_path.glob("*.keys")))
+
+
+def test_pages_are_the_same_wherever_the_last_one_has_ended(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.storage.view.PAGING_TABLE_ROWS", 500)
+    monkeypatch.setattr("raftcluster.storage.view.PAGING_ROWS", 1)
+    written.burst(200)
+    written.burst(200)
+    rows = sorted(written.rows.items())
+    position = 0
+    for _ in range(1_000):
+        limit = written.chance.randint(1, 40)
+        start = rows[position][0] + written.chance.choice((b"", b"\0", b"\1"))
+        assert written.store.scan("a.one", start, None, limit) == [row for row in rows if row[0] >= start][:limit]
+        position = (position + written.chance.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)

@@ -211,7 +211,7 @@ def test_a_snapshot_is_one_unit_whatever_is_written_meanwhile(store: TableStore)
 def test_a_snapshot_tells_how_many_rows_there_are(
     store: TableStore, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tables, "QUIET_SECONDS", float("inf"))  # runs stay, however long this takes
+    monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))  # runs stay, however long this takes
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"%d" % number: b"" for number in range(300)}, "b.one": {b"k": b""}})
     answers.checkpoint(2, {"a.one": {b"7": None, b"new": b""}, "b.one": {b"k": None}})

@@ -313,6 +313,9 @@ class MemoryTables(_Health):
     def renew(self) -> None:
         """Reads hold no space here."""
 
+    def record_log_end(self) -> None:
+        """A log in memory does not lose its end."""
+
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Queue `unit`."""
         self._queue(unit, done)

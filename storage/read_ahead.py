@@ -1,0 +1,146 @@
+"""Has the kernel read the pages that a long scan is about to need.
+
+The kernel's own read-ahead is switched off for the tables, since a look-up needs one page and the file may be larger
+than the memory. It would not serve a scan well either, because the order of the keys is not that of the file. So this
+module looks up the next leaves in the branch pages of LMDB's B-tree, and asks for neighbouring ones in one request.
+
+A leaf without neighbours is left to the scan. Asking for it early would save no request, and a queue of such requests
+would delay the look-ups of the tick thread.
+
+All this is only advice. It knows the format of LMDB 0.9 on 64-bit hosts, and gives none for a page that it does not
+recognise. The rows always come from LMDB.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, islice
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+SHORT_SCAN_ROWS: Final = 32
+"""A scan reads ahead only after this many rows, because most scans end before."""
+MIN_LEAVES: Final = 64
+"""A database with fewer leaves than this is not read ahead."""
+FIRST_WINDOW_LEAVES: Final = 8
+"""A scan first asks for this many leaves, and then each time for twice as many."""
+MAX_WINDOW_LEAVES: Final = 64
+"""A scan asks for at most this many leaves at once. A cloud volume delivers them in about 2 ms."""
+MAX_GAP_PAGES: Final = 3
+"""Two leaves count as neighbours if no more than this many other pages lie between them."""
+
+_TREE: Final = struct.Struct("=6xH8xQ8xQQ")
+"""The row in which LMDB describes a named database has the fields of `_Tree`."""
+_PAGE_HEAD: Final = struct.Struct("=Q2xHH2x")
+"""A page begins with its number, its kind, and the end of the array with the offsets of its nodes."""
+_NODE_HEAD: Final = struct.Struct("=IHH")
+"""A node of a branch page has the low and the high part of its child's number, and the length of the key behind it."""
+_BRANCH: Final = 1
+
+_Item = TypeVar("_Item", bytes, tuple[bytes, bytes])
+
+
+class _Transaction(Protocol):
+    """A transaction of LMDB, of which only the main database is read here."""
+
+    def get(self, key: bytes, /) -> bytes | None: ...
+
+
+class _Tree(NamedTuple):
+    depth: int
+    leaves: int
+    rows: int
+    root: int
+
+
+class ReadAhead:
+    """Reads ahead in one data file. Any thread may use it."""
+
+    def __init__(self, file: Path, page_bytes: int) -> None:
+        self._file = file.open("rb", buffering=0)
+        self._page_bytes = page_bytes
+        with suppress(OSError):
+            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def along(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[_Item]:
+        """Return `items`, which are the rows or keys of `database` in key order, and read ahead as they are used."""
+        return chain.from_iterable(self._windows(items, transaction, database))
+
+    def between(self, transaction: _Transaction, database: str, first: bytes, last: bytes, most_leaves: int) -> None:
+        """Ask for the leaves with the keys from `first` to `last`, unless they are more than `most_leaves`."""
+        if tree := _read_tree(transaction, database):
+            leaves = list(islice(self._leaves(tree.root, tree.depth, first, last), most_leaves + 1))
+            if len(leaves) <= most_leaves:
+                self._request(leaves)
+
+    def _windows(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[Iterator[_Item]]:
+        """Yield `items` in parts, and ask for the leaves of each part before it begins."""
+        yield islice(items, SHORT_SCAN_ROWS)
+        tree = _read_tree(transaction, database)
+        window = FIRST_WINDOW_LEAVES
+        # The number of rows in a leaf varies, so each part finds its leaves by its own first key.
+        while tree and (item := next(items, None)) is not None:
+            key = item[0] if isinstance(item, tuple) else item
+            self._request(islice(self._leaves(tree.root, tree.depth, key, None), window))
+            yield iter([item])
+            yield islice(items, (window - 1) * tree.rows // tree.leaves)
+            window = min(2 * window, MAX_WINDOW_LEAVES)
+        yield items
+
+    def _leaves(self, branch: int, depth: int, first: bytes, last: bytes | None) -> Iterator[int]:
+        """Return the numbers of the leaves below a branch page that may have keys from `first` to `last`."""
+        children = self._children(branch, first, last)
+        if depth <= 2:
+            return children
+        return chain.from_iterable(self._leaves(child, depth - 1, first, last) for child in children)
+
+    def _children(self, branch: int, first: bytes, last: bytes | None) -> Iterator[int]:
+        """Yield the numbers of the children of a branch page that may have keys from `first` to `last`."""
+        # LMDB reports damage or a broken disk when the scan gets there.
+        with suppress(OSError, ValueError, OverflowError, struct.error):
+            page = os.pread(self._file.fileno(), self._page_bytes, branch * self._page_bytes)
+            number, kind, offsets_end = _PAGE_HEAD.unpack_from(page)
+            if number != branch or kind != _BRANCH:
+                return
+            offsets = struct.unpack_from(f"={(offsets_end - _PAGE_HEAD.size) // 2}H", page, _PAGE_HEAD.size)
+
+            def key_at(offset: int) -> bytes:
+                _, _, length = _NODE_HEAD.unpack_from(page, offset)
+                return page[offset + _NODE_HEAD.size : offset + _NODE_HEAD.size + length]
+
+            # The first node has no key: it stands for all keys below that of the second.
+            begin = bisect_right(offsets, first, lo=1, key=key_at) - 1
+            end = None if last is None else bisect_right(offsets, last, lo=1, key=key_at)
+            for offset in offsets[begin:end]:
+                low, high, _ = _NODE_HEAD.unpack_from(page, offset)
+                yield high << 32 | low
+
+    def _request(self, leaves: Iterable[int]) -> None:
+        """Ask the kernel for each group of neighbouring leaves. This does not wait for the disk."""
+        groups: list[list[int]] = []
+        for leaf in sorted(leaves):
+            if groups and leaf - groups[-1][-1] <= MAX_GAP_PAGES + 1:
+                groups[-1].append(leaf)
+            else:
+                groups.append([leaf])
+        with suppress(OSError, ValueError):
+            for group in groups:
+                if len(group) > 1:
+                    size = (group[-1] - group[0] + 1) * self._page_bytes
+                    os.posix_fadvise(self._file.fileno(), group[0] * self._page_bytes, size, os.POSIX_FADV_WILLNEED)
+
+
+def _read_tree(transaction: _Transaction, database: str) -> _Tree | None:
+    """Return the description of a database as it was last committed, or None if that is not worth reading ahead."""
+    row = transaction.get(database.encode())
+    if row is None or len(row) != _TREE.size:
+        return None
+    tree = _Tree(*_TREE.unpack(row))
+    return tree if tree.leaves >= MIN_LEAVES else None

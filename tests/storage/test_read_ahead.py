@@ -1,0 +1,78 @@
+"""A long scan asks the kernel for its pages before it needs them, and for few others. The file itself is the judge."""
+
+import os
+import random
+import re
+from contextlib import closing
+
+import pytest
+
+from raftcluster.storage.read_ahead import SHORT_SCAN_ROWS
+from raftcluster.storage.tables import LmdbTableStore
+from tests.support.helpers import SEED, eventually
+
+ROWS = [(b"key-%06d" % number, bytes(150)) for number in range(20_000)]
+
+
+@pytest.fixture
+def store(tmp_path):
+    with closing(LmdbTableStore(tmp_path)) as opened:
+        answers = []
+        opened.install(1, b"anchor", [("a.one", ROWS)], answers.append)
+        eventually(lambda: answers)
+        opened.refresh()
+        yield opened
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """For each request to read ahead, this has the keys of the rows in that part of the file."""
+    found = []
+
+    def advise(descriptor, position, size, advice):
+        if advice == os.POSIX_FADV_WILLNEED:
+            found.append(set(re.findall(rb"(key-\d{6})\0{150}", os.pread(descriptor, size, position))))
+
+    monkeypatch.setattr(os, "posix_fadvise", advise)
+    return found
+
+
+def test_a_whole_table_is_asked_for_in_few_requests_before_it_is_read(store, requests):
+    read = []
+    with closing(store.snapshot(chunk_bytes=1).chunks) as chunks:
+        for _, (row,) in chunks:
+            read.append(row)
+            assert len(read) <= SHORT_SCAN_ROWS or any(row[0] in keys for keys in requests[-3:])
+    assert read == ROWS
+    assert len(requests) < 25
+
+
+def test_a_short_scan_and_a_look_up_ask_for_nothing(store, requests):
+    assert store.scan("a.one", ROWS[500][0], limit=SHORT_SCAN_ROWS) == ROWS[500 : 500 + SHORT_SCAN_ROWS]
+    assert store.get("a.one", ROWS[900][0]) == ROWS[900][1]
+    assert requests == []
+
+
+def test_a_range_is_asked_for_unless_it_has_too_many_pages(store, requests):
+    rows = dict(ROWS[4_000:9_000])
+    with store._env.reading() as transaction:
+        store._env.read_ahead.between(transaction, "a.one", min(rows), max(rows), most_leaves=100)
+        assert requests == []
+        store._env.read_ahead.between(transaction, "a.one", min(rows), max(rows), most_leaves=300)
+    assert rows.keys() <= set().union(*requests)
+    assert sum(map(len, requests)) < len(rows) + 50
+
+
+def test_a_page_that_is_not_understood_changes_no_result(store, monkeypatch):
+    chance = random.Random(SEED)
+    pread = os.pread
+
+    def garbled(*arguments):
+        page = bytearray(pread(*arguments)).ljust(32)
+        for _ in range(chance.choice((1, 500))):
+            page[chance.randrange(chance.choice((32, len(page))))] = chance.randrange(256)
+        return bytes(page[: chance.choice((10, 100, None, None))])
+
+    monkeypatch.setattr(os, "pread", garbled)
+    for _ in range(20):
+        assert store.scan("a.one", limit=len(ROWS)) == ROWS
