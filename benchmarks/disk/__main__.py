@@ -67,13 +67,14 @@ def _options() -> argparse.Namespace:
         "begins just before it; with 0 they are due at the start (default: nothing expires)",
     )
     add("--unnamed-renewals", action="store_true", help="known triplets come without a host name, so without aliases")
-    add("--then", nargs="+", default=[], choices=("crash", *JOBS, "join", "merge"), help="measure these afterwards")
+    add("--then", nargs="+", default=[], choices=("crash", *JOBS, "join"), help="measure these afterwards")
+    add("--merge", action="store_true", help="start no node, and measure a whole merge for later calculations")
     add("--seed", type=int, default=1, help="of the load (default: %(default)s)")
     options = parser.parse_args()
     if min(options.rate, options.triplets, options.interval) <= 0 or not 0 <= options.runs <= 1:
         parser.error("--rate, --triplets and --interval must be positive, and --runs must be between 0 and 1")
-    if "merge" in options.then and (options.runs < 0.9 or options.seconds != 0 or options.python):
-        parser.error("--then merge needs nearly full runs and this checkout: use --runs 0.99 --seconds 0, no --python")
+    if options.merge and (options.runs < 0.9 or options.python):
+        parser.error("--merge needs nearly full runs and this checkout: add --runs 0.99, and leave out --python")
     if options.python and not options.python.with_name("raftcluster").exists():
         parser.error(f"--python: there is no command raftcluster beside {options.python}; name a venv's bin/python")
     if os.geteuid() != 0:
@@ -195,6 +196,9 @@ def _measure(options: argparse.Namespace, stack: ExitStack) -> None:
     limits = Limits(options.iops, options.memory, options.cold)
     rent = partial(RentedHost, python=options.python, limits=limits, stack=stack)
     hosts = [rent(folder / f"mx{number + 1}") for number in range(options.nodes)]
+    if options.merge:
+        costs_file.write_text(json.dumps(measure_merge(hosts[0], source)))
+        return
     newcomers = [rent(folder / "newcomer")] if "join" in options.then else []
     _form_cluster(hosts, source)
     due_rows = _start_aged(hosts, population, limits, options)
@@ -211,11 +215,8 @@ def _measure(options: argparse.Namespace, stack: ExitStack) -> None:
         meter.poll()
         meter.print_interval()
         meter.print_total(json.loads(costs_file.read_text()) if costs_file.exists() else {})
-    if set(options.then) - {"merge"}:
+    if options.then:
         _run_scenarios(hosts, newcomers, options.then)
-    if "merge" in options.then:
-        hosts[0].kill()
-        costs_file.write_text(json.dumps(measure_merge(hosts[0])))
 
 
 def main() -> None:

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import shutil
+from pathlib import Path
+from typing import Final
+
 from benchmarks.aged import ALIASES, RECORDS
 from benchmarks.disk.checkpoint import read_checkpoint
 from benchmarks.disk.rented_host import RentedHost
 from benchmarks.disk.template import opened
 from raftcluster.storage import runs
 
+SLICE_KEYS: Final = 256
+"""At low rates a node merges in slices of this size. Each of them also writes some pages for LMDB itself."""
 
-def measure_merge(host: RentedHost) -> dict[str, float]:
-    """Merge the oldest runs of a stopped host with this checkout's code, in its slices but without pauses.
+
+def measure_merge(host: RentedHost, source: Path) -> dict[str, float]:
+    """Merge the runs of the template `source` on the disk of an empty host, without pauses between the slices.
 
     Returns the bytes that have reached the disk for each key in those runs, by table.
     """
+    shutil.copytree(source, host.tables)
+    host.lock_tables_in_memory()
     generations = read_checkpoint(host.tables).generations
     costs = {}
     host.sync()
@@ -27,7 +36,7 @@ def measure_merge(host: RentedHost) -> dict[str, float]:
             rest: runs.RunGeneration | None = oldest
             while rest is not None:
                 with environment.write() as transaction:
-                    rest, _ = runs.sweep(transaction, handles, table, rest, runs.DEFAULT.slice_keys)
+                    rest, _ = runs.sweep(transaction, handles, table, rest, SLICE_KEYS)
             after = host.usage()
             costs[table] = (after.written_bytes - before.written_bytes) / keys
             writes = (after.writes - before.writes) / keys

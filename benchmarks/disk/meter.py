@@ -149,4 +149,4 @@ class Meter:
             later = sum(added[table] * cost for table, cost in merge_costs.items())
             print(f"calculated, with the later merge of {' and '.join(merge_costs)}: {describe(written + later)}")
         else:
-            print("their merge is not included: measure it once with --runs 0.99 --seconds 0 --then merge")
+            print("their merge is not included: measure it once with --runs 0.99 --merge")
