@@ -80,7 +80,8 @@ class Driver:
 
     def open(self) -> str:
         """Open the node, without waiting for a leader; its id."""
-        bounds = Bounds(absent_seconds=3)  # A short absence is made up for by the log, and a longer one by a snapshot.
+        # A short absence is made up for by the log, and a longer one by a snapshot.
+        bounds = Bounds(checkpoint_keys=500, absent_seconds=3)
         self._node = node = Node.open(
             self._directory, product=PRODUCT, machines=OWN_MACHINES, ready_seconds=0, bounds=bounds
         )

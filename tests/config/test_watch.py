@@ -35,7 +35,7 @@ def follow(node: Node, seen: list[ConfigVersion]) -> threading.Thread:
 
 
 def test_a_watch_resumes_after_a_restart_without_gaps(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 3, bounds=Bounds(absent_seconds=0)) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         seen: list[ConfigVersion] = []
         leader = cluster.leader()
         observer, writer = [number for number in cluster.nodes if number != leader]

@@ -89,7 +89,7 @@ def test_features_of_the_library_are_always_checked(path: Path) -> None:
 
 
 def test_a_snapshot_with_an_enabled_feature_stops_a_program_without_it(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 3, bounds=Bounds(absent_seconds=0)) as cluster:
+    with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         others = [number for number in cluster.nodes if number != sleeper]
         cluster.stop(sleeper)
