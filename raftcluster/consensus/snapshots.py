@@ -8,7 +8,8 @@ spools it to a file, verifies its checksum, and then installs it. This is what t
     block                length (4 bytes, big endian), msgpack [table, [[key, value], ...]]
 
 `size` is an estimate of the bytes that follow, which older versions neither send nor read. `snapshot_fetcher` decides
-when the receiver asks for a snapshot, and `retention` keeps the entries that follow it.
+when the receiver asks for a snapshot, and `retention` keeps the entries that follow it. If the sender's store ends
+the read, {"error"} with the reason replaces the rest. Older versions take that for a damaged snapshot, and ask again.
 
 A transfer goes on for as long as it advances. The sender may be hostile, so the receiver bounds the snapshot's size,
 and a block that is larger than a frame is decoded row by row.
@@ -52,7 +53,7 @@ def serve(
 
     Raises `Unavailable` if there is no checkpoint yet, if the stream stands still, and if the log has lost entries
     that follow the checkpoint. The receiver could not catch up then, and the open transaction keeps disk space from
-    being reused.
+    being reused. Raises as `Snapshot.chunks` does if the store ends the read.
     """
     peer = progress.member
     estimate = store.estimate_snapshot_bytes()
@@ -66,7 +67,7 @@ def serve(
     rows = 0
     size = 0
     with closing(snapshot.chunks) as chunks:
-        for table, chunk in chunks:
+        for table, chunk in _reporting_errors(chunks, stream):
             packed = pack_chunk(table, chunk)
             block = len(packed).to_bytes(LENGTH_BYTES, "big") + packed
             checksum.update(block)
@@ -82,6 +83,15 @@ def serve(
     stream.send({"bytes": size, "sha256": checksum.digest()})
     malloc.trim()
     log.info("sent %d rows as of entry %d to %s", rows, snapshot.index, peer)
+
+
+def _reporting_errors(chunks: Iterator[Chunk], stream: MessageStream) -> Iterator[Chunk]:
+    """Pass the chunks on. If the store ends the read, tell the receiver why, because its operator is waiting."""
+    try:
+        yield from chunks
+    except (StorageFull, Unavailable) as error:
+        stream.send({"error": str(error)})
+        raise
 
 
 # The receiver uses the following functions.
@@ -165,6 +175,8 @@ def _receive(stream: MessageStream, file: BinaryIO, progress: CopyProgress) -> t
         file.write(value)
         progress.advance(size)
         failpoints.reach("snapshot.write")
+    if isinstance(value, dict) and isinstance(reason := value.get("error"), str):
+        raise Unavailable(f"the sender reports: {reason[: limits.KIB]!r}", subject="snapshot")
     if not isinstance(value, dict) or value.get("bytes") != size or value.get("sha256") != checksum.digest():
         raise FrameError(f"the snapshot at entry {index} arrived damaged ({size} bytes)", subject="snapshot")
     return index, anchor

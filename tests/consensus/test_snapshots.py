@@ -227,6 +227,28 @@ def test_a_snapshot_never_takes_the_last_of_the_disk(
     assert "StorageFull" in refused(b"x", tmp_path, stores[1], caplog)
 
 
+def test_the_receiver_learns_why_the_senders_store_has_ended_the_read(
+    stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target = stores
+    fill(source, 9, {b"key": b"value"})
+    monkeypatch.setattr("raftcluster.storage.disk.free_bytes", lambda path: limits.DISK_RESERVE_BYTES + 1)
+
+    def write_meanwhile(index: int) -> None:
+        for later in (index + 1, index + 2):
+            fill(source, later, {b"key": bytes(limits.MIB)})
+
+    pipe = Pipe()
+    with pytest.raises(StorageFull):
+        snapshots.serve(source, pipe, CopyProgress("n2"), on_begin=write_meanwhile)
+    done: list[bool] = []
+    errors: list[Exception] = []
+    snapshots.fetch(pipe, tmp_path / "spool", target, done.append, on_error=errors.append)
+    assert done == [False]
+    assert isinstance(errors[0], Unavailable), "The receiver must not take its own disk for full."
+    assert "free space on that disk" in str(errors[0])
+
+
 def whole(*blocks: bytes) -> Pipe:
     """A snapshot of these blocks, with a right sum."""
     pipe, body = Pipe(), b"".join(len(block).to_bytes(4, "big") + block for block in blocks)

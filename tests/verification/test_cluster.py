@@ -19,10 +19,11 @@ from raftcluster import Damaged, Node, Unavailable
 from raftcluster.cli.main import main
 from raftcluster.codec import Value
 from raftcluster.errors import StorageRefusal
+from raftcluster.internal import limits
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine.record import HEAD, NODE_BYTES
 from raftcluster.server.call_server import ControlServer
-from raftcluster.verification import verifier
+from raftcluster.verification import table_checker, verifier
 from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster
 from tests.support.helpers import SEED, eventually
@@ -117,6 +118,31 @@ def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Clust
         f"{len(answered) / seconds:.0f} checks/s for {seconds:.1f} s, {len(reports)} times verified, "
         f"{reports[-1].nodes[0].rows} rows at last"
     )
+
+
+def test_a_read_that_the_store_ends_is_no_damage_and_names_the_remedy(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check_image = table_checker.check_image
+
+    def write_to_all_disks() -> None:
+        for number in range(10):
+            cluster.nodes[0].config.set(f"large/{number}", f"{time.time_ns()}" * 2000)
+        for node in cluster.nodes.values():
+            node.backup_content()  # This waits for a checkpoint.
+
+    def check_after_writes(*arguments):
+        for _ in range(4):
+            write_to_all_disks()
+        return check_image(*arguments)
+
+    write_to_all_disks()
+    monkeypatch.setattr("raftcluster.storage.disk.free_bytes", lambda path: limits.DISK_RESERVE_BYTES + 1)
+    monkeypatch.setattr(table_checker, "check_image", check_after_writes)
+    report = cluster.nodes[0].verify()
+    assert all("free space on that disk" in each.reason for each in report.nodes)
+    with pytest.raises(Unavailable, match="was ended unfinished"):
+        report.check()
 
 
 def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster, tmp_path: Path) -> None:
