@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import Final
 
 from benchmarks.aged import ALIASES, RECORDS
 from benchmarks.disk.checkpoint import read_checkpoint
 from benchmarks.disk.rented_host import RentedHost
-from benchmarks.disk.template import opened
+from benchmarks.disk.template import opened, put_into
 from raftcluster.storage import runs
 
 SLICE_KEYS: Final = 256
@@ -21,7 +20,7 @@ def measure_merge(host: RentedHost, source: Path) -> dict[str, float]:
 
     Returns the bytes that have reached the disk for each key in those runs, by table.
     """
-    shutil.copytree(source, host.tables)
+    put_into(host.tables, source)
     host.lock_tables_in_memory()
     generations = read_checkpoint(host.tables).generations
     costs = {}
