@@ -41,7 +41,7 @@ _NODE_HEAD: Final = struct.Struct("=IHH")
 """A node of a branch page has the low and the high part of its child's number, and the length of the key behind it."""
 _BRANCH: Final = 1
 
-_Item = TypeVar("_Item", bytes, tuple[bytes, bytes])
+_Item = TypeVar("_Item", bound=bytes | tuple[bytes, bytes])
 
 
 class _Transaction(Protocol):
@@ -87,8 +87,7 @@ class ReadAhead:
         window = FIRST_WINDOW_LEAVES
         # The number of rows in a leaf varies, so each part finds its leaves by its own first key.
         while tree and (item := next(items, None)) is not None:
-            key = item[0] if isinstance(item, tuple) else item
-            self._request(islice(self._leaves(tree.root, tree.depth, key, None), window))
+            self._request(islice(self._leaves(tree.root, tree.depth, _key_of(item), None), window))
             yield iter([item])
             yield islice(items, (window - 1) * tree.rows // tree.leaves)
             window = min(2 * window, MAX_WINDOW_LEAVES)
@@ -135,6 +134,10 @@ class ReadAhead:
                 if len(group) > 1:
                     size = (group[-1] - group[0] + 1) * self._page_bytes
                     os.posix_fadvise(self._file.fileno(), group[0] * self._page_bytes, size, os.POSIX_FADV_WILLNEED)
+
+
+def _key_of(item: bytes | tuple[bytes, bytes]) -> bytes:
+    return item if isinstance(item, bytes) else item[0]
 
 
 def _read_tree(transaction: _Transaction, database: str) -> _Tree | None:
