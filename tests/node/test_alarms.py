@@ -309,6 +309,16 @@ def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, 
     assert found == expected
 
 
+def test_a_steady_overload_is_an_alarm_within_seconds_until_it_ends():
+    world = World()
+    found = []
+    for second in range(1, 17):
+        world.faults["b"] = {"checks": CheckCounts(700 * second, 300 * second)}
+        found += world.run(1)
+    assert found == ["+checks-late mx2"]
+    assert world.run(90) == ["-checks-late mx2"]
+
+
 def test_a_link_that_flaps_is_one_alarm():
     world, found = World(), []
     for _ in range(40):

@@ -92,6 +92,7 @@ class GreylistExtension(Extension, Rewindable):
     def start(self) -> None:
         self._first_settings.start()
         self._idle_expiry.start()
+        self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
     def wait_ready(self, seconds: float) -> None:
         self._first_settings.join(seconds)

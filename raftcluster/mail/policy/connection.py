@@ -1,7 +1,7 @@
 """A client's connection to the policy server: requests in, answers out, bounded both ways. It makes no system call.
 
-A connection has one check at a time. Reading stops when more arrives meanwhile, or while the client does not read its
-answers, so a pipelining client costs one buffer.
+A connection has one check at a time. What arrives meanwhile is kept with its time of arrival, from which the deadline
+counts. Reading stops after `POLICY_WAITING_READS` such pieces, and while the client does not read its answers.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from raftcluster.transport.sockets import Socket
 
 POLICY_UNSENT_BYTES: Final = 65_536
 """When a client has left this many bytes of answers unread, its further requests wait."""
+POLICY_WAITING_READS: Final = 32
+"""A connection keeps the data of this many reads, of up to 2 KiB each, while their requests have to wait."""
 
 
 OnRequest = Callable[["PolicyConnection", Request], str | None]
@@ -33,7 +35,12 @@ class PolicyConnection:
         self._on_request = on_request
         self._parser: Parser | None = None
         """None while no received bytes wait."""
-        self._is_paused = False
+        self._is_backed_up = False
+        """True if data came while too many answers were unread, until all waiting requests are taken up."""
+        self._waiting: list[tuple[bytes, float]] = []
+        """The data that the parser has yet to get, each piece with the time of its arrival."""
+        self.arrived_at = now
+        """The time at which the request arrived for which `on_request` was called last."""
         self._since = now
         """The time at which the connection became idle or the current request began."""
 
@@ -55,15 +62,16 @@ class PolicyConnection:
         if not data:
             self.has_eof = True
             return
-        if self.is_checking or len(self.unsent) > POLICY_UNSENT_BYTES:
-            self._is_paused = True
-        elif self._parser is None:
+        if len(self.unsent) > POLICY_UNSENT_BYTES:
+            self._is_backed_up = True
+        elif self._parser is None and not self.is_checking:
             self._since = now
             if request is not None:
+                self.arrived_at = now
                 self._begin(request, now)
                 return
         self._parser = self._parser or Parser()
-        self._parser.feed(data)
+        self._waiting.append((data, now))
         self._proceed(self._parser, now)
 
     def answer(self, action: str, now: float) -> None:
@@ -84,7 +92,8 @@ class PolicyConnection:
 
     def events(self) -> int:
         """The events of epoll that the connection waits for. Without any, and without a check, it has ended."""
-        return (0 if self._is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
+        is_paused = self._is_backed_up or len(self._waiting) >= POLICY_WAITING_READS
+        return (0 if is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
 
     def overdue(self, now: float, idle_seconds: float, request_seconds: float) -> str | None:
         """The reason to disconnect the client, or None."""
@@ -97,10 +106,15 @@ class PolicyConnection:
 
     def _proceed(self, parser: Parser, now: float) -> None:
         while not self.is_checking and len(self.unsent) <= POLICY_UNSENT_BYTES:
-            if (attributes := parser.next()) is None:
-                self._parser, self._is_paused = parser if parser.is_unfinished else None, False
+            if (attributes := parser.next()) is not None:
+                self._begin(to_mail(attributes) or attributes, now)
+            elif self._waiting:
+                data, self.arrived_at = self._waiting.pop(0)
+                parser.feed(data)
+            else:
+                self._parser = parser if parser.is_unfinished else None
+                self._is_backed_up = False
                 return
-            self._begin(to_mail(attributes) or attributes, now)
 
     def _begin(self, request: Request, now: float) -> None:
         self.is_checking = True

@@ -1,7 +1,7 @@
 """The policy server: Postfix asks it about every recipient, and it answers with the greylist's verdict.
 
 Theory of operation. One thread serves all connections (`poller`). The mails of all requests that one turn has read are
-a batch, which `Greylist.submit_many` takes without waiting. Their verdicts come on another thread as one list, or in
+a batch, which the greylist takes without waiting. Their verdicts come on another thread as one list, or in
 parts if some wait for DNS. A queue hands them to the server's thread with one wake-up; it logs them and writes the
 answers together. The greylist answers within its deadline even without the cluster. Should the node hang, the server
 answers with the administrator's `on_unavailable`. Checks carry Postfix's `instance`: a repeated request gets the same
@@ -9,8 +9,8 @@ verdict and counts once.
 
 1. Each request is answered within the deadline, or the connection is closed without an answer, as Postfix expects of a
    server in trouble: after malformed input, an incomplete request, or answers that are not read.
-2. All checks have the same time, so the oldest batch is the next to be overdue. A verdict after its deadline is
-   dropped.
+2. All checks have the same time from their arrival, so the oldest batch is the next to be overdue. A verdict after its
+   deadline is dropped. A request that has waited behind another on its connection is a batch of its own.
 3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
    clients and operators make them, and must not delay heartbeats.
 4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If that
@@ -67,6 +67,8 @@ RESERVE_SHARE: Final = 0.1
 """The server answers earlier than its deadline by the time of one brief read, but by at most this share of it."""
 GREYLIST_SHARE: Final = 0.95
 """The greylist gets this share of the server's time, so that its degraded verdict comes before the server's answer."""
+QUEUED_SECONDS: Final = 0.05
+"""A request that has waited for less than this joins the batch of those that have just arrived."""
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 SOURCE: Final = "policy"
 OTHER_STATES: Final = ("CONNECT", "EHLO", "HELO", "MAIL", "DATA", "BDAT", "END-OF-MESSAGE")
@@ -86,8 +88,8 @@ class _Batch:
 
     __slots__ = ("asked_at", "waiting")
 
-    def __init__(self, checks: dict[PolicyConnection, Mail]) -> None:
-        self.asked_at = time.monotonic()
+    def __init__(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
+        self.asked_at = asked_at
         self.waiting = dict(enumerate(checks.items()))
         """Those without an answer, by their place."""
 
@@ -130,6 +132,8 @@ class PolicyServer:
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
         self._checks: dict[PolicyConnection, Mail] = {}
         """The next batch."""
+        self._queued: list[PolicyConnection] = []
+        """The connections in `_checks` whose request has already used up some of its time."""
         self._batches: OrderedDict[_Batch, None] = OrderedDict()
         """Those that lack an answer, the oldest first."""
         self._answers: deque[tuple[_Batch, Sequence[int], _Answers]] = deque()
@@ -221,8 +225,10 @@ class PolicyServer:
             self.asked_at = time.time()
             if self._exempt and not self._exempt.isdisjoint(map(_CLIENT, checks.values())):
                 self._answer_exempt(checks)
+            if self._queued:
+                self._submit_queued(checks)
             if checks:
-                self._submit(checks)
+                self._submit(checks, time.monotonic())
         now = time.monotonic()
         if now >= until:
             for batch in self._batches:
@@ -237,6 +243,8 @@ class PolicyServer:
         """The action; None for a mail, which joins the next batch."""
         if isinstance(request, Mail):
             self._checks[connection] = request
+            if time.monotonic() - connection.arrived_at >= QUEUED_SECONDS:
+                self._queued.append(connection)
             return None
         self._counts["requests"] += 1
         self._counts["no_opinion"] += 1
@@ -256,14 +264,23 @@ class PolicyServer:
                 connection.answer(NO_OPINION, time.monotonic())
                 self._poller.unflushed.add(connection)
 
-    def _submit(self, checks: dict[PolicyConnection, Mail]) -> None:
+    def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
+        """Submit the checks that have waited behind others with the time that they have left, and take them out."""
+        for connection in self._queued:
+            if connection in checks:
+                self._submit({connection: checks.pop(connection)}, connection.arrived_at)
+        self._queued.clear()
+        self._batches = OrderedDict.fromkeys(sorted(self._batches, key=attrgetter("asked_at")))
+
+    def _submit(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
         self._counts["requests"] += len(checks)
         self._has_seen_rcpt = True
-        batch, deadline = _Batch(checks), self._patience * GREYLIST_SHARE
+        batch = _Batch(checks, asked_at)
+        end = asked_at + self._patience * GREYLIST_SHARE
         self._batches[batch] = None
         try:
-            # Without a source the greylist does not log: the answer may be another one than its verdict.
-            self._greylist.submit_many(partial(self._post, batch), [*checks.values()], source="", deadline=deadline)
+            # The server keeps the deadline and logs by itself, because its answer may be another one than the verdict.
+            self._greylist._submit_unwatched(partial(self._post, batch), [*checks.values()], end)  # noqa: SLF001
         except RaftclusterError as error:
             self._post(batch, range(len(checks)), [error] * len(checks))
         except Exception as error:  # noqa: BLE001 - it is logged
@@ -272,7 +289,7 @@ class PolicyServer:
             self._counts["requests"] -= len(checks)
             for connection, mail in checks.items():
                 if len(checks) > 1:  # One client's mail must not end the connections of the others.
-                    self._submit({connection: mail})
+                    self._submit({connection: mail}, asked_at)
                 elif connection in self._connections:
                     self._poller.fail(connection, error)
 

@@ -21,6 +21,8 @@ DEGRADED_CHECKS: Final = 3
 """A node is degraded only after this many such checks in a row, since at a quiet site each may have met an election."""
 LATE_CHECKS_SECONDS: Final = 60.0
 """The share of late checks is judged over this time."""
+OVERLOAD_SECONDS: Final = 16.0
+"""The share is also judged over this shorter time, so that a steady overload shows soon."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
 """After this long without a check a node is no longer degraded, so that a load balancer tries it again."""
 
@@ -126,20 +128,22 @@ class CheckHistory:
         return series if is_long and is_recent else None
 
     def late_share(self) -> float:
-        """Return the share of the recent checks that were answered without the cluster.
+        """Return the share of the recent checks that were answered without the cluster."""
+        return max(self._late_share_of(OVERLOAD_SECONDS), self._late_share_of(LATE_CHECKS_SECONDS))
 
-        The result is 0 unless each quarter of `LATE_CHECKS_SECONDS` has such checks, so that one hiccup is no alarm.
-        """
+    def _late_share_of(self, seconds: float) -> float:
+        """Return that share for the last `seconds`, or 0 unless each quarter has some, since a hiccup is no alarm."""
         now = self._steps[-1].at
+        steps = [step for step in self._steps if now - step.at <= seconds]
         late_quarters = set()
-        for step in self._steps:
+        for step in steps:
             if step.degraded:
-                quarter = int(4 * (now - step.at) / LATE_CHECKS_SECONDS)
+                quarter = int(4 * (now - step.at) / seconds)
                 late_quarters.add(min(3, quarter))
         if len(late_quarters) < 4:
             return 0.0
-        degraded = sum(step.degraded for step in self._steps)
-        decided = sum(step.decided for step in self._steps)
+        degraded = sum(step.degraded for step in steps)
+        decided = sum(step.decided for step in steps)
         return degraded / (decided + degraded)
 
     def forget_share(self) -> None:

@@ -1,0 +1,101 @@
+"""A node that cannot keep up answers in time all the same, shows that in its health, and recovers."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from raftcluster import Mail, NodeHealth
+from raftcluster.mail.greylist import overdue
+from raftcluster.mail.policy.server import PolicyServer
+from raftcluster.testing import Cluster
+from tests.mail.policy.test_hanging_node import UNDECIDED, hanging_tick_thread
+from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.policy_client import PolicyClient, request
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL = {"client": "192.0.2.8", "sender": "c@example.net", "recipient": "d@example.org"}
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(overdue, "GRACE_SECONDS", 0.05)
+    monkeypatch.setattr("raftcluster.mail.greylist.batches.FLUSH_SECONDS", 0.0)
+    with Cluster(1, replay=False) as cluster:
+        cluster[0].greylist.configure({"on_unavailable": "defer"})
+        cluster[0].greylist.preload()
+        yield cluster
+
+
+@pytest.mark.parametrize("deadline", [0.001, 0.5, 1, 1.9, 2, 30])
+def test_a_check_gives_up_on_the_cluster_and_then_on_the_node_within_the_promise(deadline):
+    assert 0 < overdue.cluster_seconds(deadline) <= deadline
+    assert overdue.cluster_seconds(deadline) < overdue.node_seconds(deadline) < max(deadline, 2) - overdue.POLL_INTERVAL
+
+
+def test_the_time_of_pipelined_requests_counts_from_their_arrival(cluster):
+    with closing(PolicyServer(cluster[0].greylist, "inet:127.0.0.1:0", deadline=1)) as server:
+        server.start()
+        with PolicyClient(server.address) as client, hanging_tick_thread(cluster[0]):
+            began = time.monotonic()
+            for number in range(25):
+                client.send(request(instance=str(number)))
+            client.send(request(recipient="postmaster@example.org"))
+            assert all(client.answer().startswith(UNDECIDED) for _ in range(25))
+            assert client.answer() == "DUNNO"
+            assert time.monotonic() - began < 10, "a deadline for each in turn takes more than 20 s"
+
+
+@pytest.mark.parametrize("settings", [{}, {"inherited": "postgrey/24/64/9999999999"}, {"on_unavailable": "local"}])
+def test_every_kind_of_check_gets_one_degraded_verdict_while_the_tick_thread_hangs(cluster, settings):
+    greylist = cluster[0].greylist
+    greylist.configure({"delay": 300, **settings})
+    verdicts = []
+    with hanging_tick_thread(cluster[0]):
+        began = time.monotonic()
+        greylist.submit(lambda verdict, _: verdicts.append(verdict), **MAIL, deadline=0.05)
+        greylist.submit_many(lambda _, answers: verdicts.extend(answers), [Mail(**MAIL)], deadline=0.05)
+        verdicts.append(greylist.check(**MAIL, deadline=0.05))
+        verdicts.append(asyncio.run(greylist.acheck(**MAIL, deadline=0.05)))
+        verdicts.extend(greylist.check_many([Mail(**MAIL)], deadline=0.05))
+        verdicts.extend(asyncio.run(greylist.acheck_many([Mail(**MAIL)], deadline=0.05)))
+        eventually(lambda: len(verdicts) == 6)
+        assert time.monotonic() - began < PATIENCE_SECONDS, "no call has waited for a read of the tables"
+    assert not greylist.check(**MAIL).degraded
+    assert [each.degraded for each in verdicts] == [True] * 6
+
+
+def test_checks_whose_callers_have_given_up_are_not_carried_out(cluster, monkeypatch):
+    monkeypatch.setattr("raftcluster.consensus.runtime.GRACE_SECONDS", 0.0)
+    greylist = cluster[0].greylist
+    greylist.check(**MAIL)
+    with hanging_tick_thread(cluster[0]):
+        greylist.check_many([Mail(**MAIL | {"sender": f"a@{n}.example"}) for n in range(100)], deadline=0.05)
+        given_up_at = time.monotonic()
+        eventually(lambda: time.monotonic() > given_up_at + 0.05)
+    greylist.check(**MAIL)
+    assert greylist.stats()["records"] == 1
+
+
+def test_a_node_that_is_too_slow_for_its_workers_is_not_ok_until_it_recovers(cluster, monkeypatch):
+    monkeypatch.setattr("raftcluster.node.alarms.progress.DEGRADED_SECONDS", 0.1)
+    node = cluster[0]
+    greylist = cluster.worker(0).greylist
+    greylist.check(**MAIL)
+
+    def has_alarm_after_a_late_check():
+        with hanging_tick_thread(node):
+            assert greylist.check(**MAIL, deadline=0.2).degraded
+        return "degraded" in node.status()["alarms"]
+
+    def level():
+        return NodeHealth.from_status(node.status()).level
+
+    eventually(has_alarm_after_a_late_check)
+    assert level() == "critical"
+    eventually(lambda: not greylist.check(**MAIL).degraded and level() == "ok")
