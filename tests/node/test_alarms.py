@@ -319,6 +319,17 @@ def test_a_steady_overload_is_an_alarm_within_seconds_until_it_ends():
     assert world.run(90) == ["-checks-late mx2"]
 
 
+def test_an_overload_whose_late_answers_come_in_waves_is_one_alarm():
+    world = World()
+    counts = [0, 0]
+    found = []
+    for second in range(60):
+        counts[second % 10 < 9] += 100
+        world.faults["b"] = {"checks": CheckCounts(*counts)}
+        found += world.run(1)
+    assert found == ["+degraded mx2"]
+
+
 def test_a_link_that_flaps_is_one_alarm():
     world, found = World(), []
     for _ in range(40):

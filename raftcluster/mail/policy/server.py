@@ -15,6 +15,7 @@ verdict and counts once.
    clients and operators make them, and must not delay heartbeats.
 4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If that
    thread hangs, this costs 0.2 s once, as `greylist.brief_reads` explains. That time is kept back from the deadline.
+5. Once a check has been overdue, `admission` limits how many the node gets at once.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from bisect import bisect_left
 from collections import Counter, OrderedDict, deque
 from collections.abc import Collection, Sequence
 from functools import cache, partial
+from itertools import takewhile
 from operator import attrgetter
 from typing import Final
 
@@ -42,6 +44,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.policy import limits
+from raftcluster.mail.policy.admission import CheckAdmission
 from raftcluster.mail.policy.connection import PolicyConnection
 from raftcluster.mail.policy.listeners import open_listeners
 from raftcluster.mail.policy.poller import PolicyPoller
@@ -86,10 +89,11 @@ _Answers = Sequence[Verdict | RaftclusterError | None]
 class _Batch:
     """The checks that were submitted together."""
 
-    __slots__ = ("asked_at", "waiting")
+    __slots__ = ("asked_at", "checks", "waiting")
 
     def __init__(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
         self.asked_at = asked_at
+        self.checks = checks
         self.waiting = dict(enumerate(checks.items()))
         """Those without an answer, by their place."""
 
@@ -115,6 +119,7 @@ class PolicyServer:
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         self._patience = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
         """A batch is overdue after this many seconds."""
+        self._admission: CheckAdmission[_Batch] = CheckAdmission(self._patience / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
         self._connections: Collection[PolicyConnection] = ()
@@ -228,16 +233,24 @@ class PolicyServer:
             if self._queued:
                 self._submit_queued(checks)
             if checks:
-                self._submit(checks, time.monotonic())
+                self._begin(checks, time.monotonic())
         now = time.monotonic()
-        if now >= until:
-            for batch in self._batches:
-                if now >= batch.asked_at + self._patience:
-                    answers.append((batch, list(batch.waiting), [None] * len(batch.waiting)))
         while answers:
-            self._answer(now, *answers.popleft())
+            batch, places, verdicts = answers.popleft()
+            self._admission.note_decided(batch, now)
+            self._answer(now, batch, places, verdicts)
+        if now >= until:
+            self._answer_overdue(now)
+        if self._admission.waiting:
+            for batch in self._admission.admit(now):
+                self._submit(batch)
         if poller.unflushed:
             poller.flush()
+
+    def _answer_overdue(self, now: float) -> None:
+        for batch in list(takewhile(lambda each: now >= each.asked_at + self._patience, self._batches)):
+            self._admission.note_overdue(batch, now)
+            self._answer(now, batch, list(batch.waiting), [None] * len(batch.waiting))
 
     def _on_request(self, connection: PolicyConnection, request: Request) -> str | None:
         """The action; None for a mail, which joins the next batch."""
@@ -268,16 +281,38 @@ class PolicyServer:
         """Submit the checks that have waited behind others with the time that they have left, and take them out."""
         for connection in self._queued:
             if connection in checks:
-                self._submit({connection: checks.pop(connection)}, connection.arrived_at)
+                self._begin({connection: checks.pop(connection)}, connection.arrived_at)
         self._queued.clear()
         self._batches = OrderedDict.fromkeys(sorted(self._batches, key=attrgetter("asked_at")))
 
-    def _submit(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
+    def _begin(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
+        """Submit the checks as one batch. Under overload, each one that needs the cluster waits for its admission."""
         self._counts["requests"] += len(checks)
         self._has_seen_rcpt = True
+        if not self._admission.is_overloaded(time.monotonic()):
+            self._submit(self._add_batch(checks, asked_at))
+            return
+        for connection, mail in checks.items():
+            batch = self._add_batch({connection: mail}, asked_at)
+            if self._needs_cluster(mail):
+                self._admission.waiting[batch] = None
+            else:
+                self._submit(batch)
+
+    def _needs_cluster(self, mail: Mail) -> bool:
+        try:
+            return self._greylist._needs_record(mail)  # noqa: SLF001
+        except Exception:  # noqa: BLE001 - `_submit` meets the same error, and handles it.
+            return False
+
+    def _add_batch(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> _Batch:
         batch = _Batch(checks, asked_at)
-        end = asked_at + self._patience * GREYLIST_SHARE
         self._batches[batch] = None
+        return batch
+
+    def _submit(self, batch: _Batch) -> None:
+        checks = batch.checks
+        end = batch.asked_at + self._patience * GREYLIST_SHARE
         try:
             # The server keeps the deadline and logs by itself, because its answer may be another one than the verdict.
             self._greylist._submit_unwatched(partial(self._post, batch), [*checks.values()], end)  # noqa: SLF001
@@ -286,10 +321,11 @@ class PolicyServer:
         except Exception as error:  # noqa: BLE001 - it is logged
             del self._batches[batch]
             batch.waiting.clear()
+            self._admission.note_decided(batch, time.monotonic())
             self._counts["requests"] -= len(checks)
             for connection, mail in checks.items():
                 if len(checks) > 1:  # One client's mail must not end the connections of the others.
-                    self._submit({connection: mail}, asked_at)
+                    self._begin({connection: mail}, batch.asked_at)
                 elif connection in self._connections:
                     self._poller.fail(connection, error)
 

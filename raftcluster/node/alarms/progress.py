@@ -21,6 +21,8 @@ DEGRADED_CHECKS: Final = 3
 """A node is degraded only after this many such checks in a row, since at a quiet site each may have met an election."""
 LATE_CHECKS_SECONDS: Final = 60.0
 """The share of late checks is judged over this time."""
+RECOVERY_SECONDS: Final = 2.5
+"""A node stays degraded for this long after its last such step, because under overload late answers come in waves."""
 OVERLOAD_SECONDS: Final = 16.0
 """The share is also judged over this shorter time, so that a steady overload shows soon."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
@@ -74,7 +76,7 @@ class LogHistory:
 class DegradedSeries(NamedTuple):
     """A series of steps in each of which at least half of the checks were answered without the cluster.
 
-    A step without any check does not end the series.
+    A step without any check does not end the series, nor does a short recovery once the series is an alarm.
     """
 
     began: float
@@ -102,6 +104,8 @@ class CheckHistory:
     def __init__(self) -> None:
         self._counts = CheckCounts()
         self._series: DegradedSeries | None = None
+        self._is_recovering = False
+        """True if the cluster has decided most checks of the last step that had any."""
         self._steps: deque[_CheckStep] = deque()
         """These are the steps of the last `LATE_CHECKS_SECONDS`, oldest first."""
 
@@ -115,8 +119,9 @@ class CheckHistory:
             self._steps.popleft()
 
         if decided > degraded:
-            self._series = None
+            self._is_recovering = True
         elif degraded:
+            self._is_recovering = False
             so_far = self._series or DegradedSeries(began=now, ended=now, checks=0)
             self._series = DegradedSeries(so_far.began, now, so_far.checks + degraded)
 
@@ -124,6 +129,9 @@ class CheckHistory:
         if series is None:
             return None
         is_long = series.seconds >= DEGRADED_SECONDS and series.checks >= DEGRADED_CHECKS
+        if self._is_recovering and (not is_long or now - series.ended >= RECOVERY_SECONDS):
+            self._series = None
+            return None
         is_recent = now - series.ended < DEGRADED_QUIET_SECONDS
         return series if is_long and is_recent else None
 

@@ -244,6 +244,7 @@ def test_a_check_of_an_unknown_client_does_not_read_the_client(
     Each entry also reads the settings, the index's cursor, the counters, and whether something is being forgotten.
     """
     earn(greylist, host, 5)
+    host.entry("greylist", [])  # The first entry of a minute also looks for expired records.
     read: Counter[str] = Counter()
     tables = host.tables["greylist"]
     get = tables.get

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
 from raftcluster import Mail, NodeHealth
 from raftcluster.mail.greylist import overdue
+from raftcluster.mail.policy.admission import LEAST_CHECKS, CheckAdmission
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster
 from tests.mail.policy.test_hanging_node import UNDECIDED, hanging_tick_thread
@@ -68,6 +69,34 @@ def test_every_kind_of_check_gets_one_degraded_verdict_while_the_tick_thread_han
         assert time.monotonic() - began < PATIENCE_SECONDS, "no call has waited for a read of the tables"
     assert not greylist.check(**MAIL).degraded
     assert [each.degraded for each in verdicts] == [True] * 6
+
+
+def test_requests_do_not_pile_up_in_a_node_that_is_held_up(cluster, monkeypatch):
+    monkeypatch.setattr("raftcluster.consensus.runtime.GRACE_SECONDS", PATIENCE_SECONDS)
+    greylist = cluster[0].greylist
+    with closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=0.3)) as server, ExitStack() as stack:
+        server.start()
+        first, *others = [stack.enter_context(PolicyClient(server.address)) for _ in range(100)]
+        with hanging_tick_thread(cluster[0]):
+            assert first.ask().startswith(UNDECIDED)
+            for number, client in enumerate(others):
+                client.send(request(sender=f"a@{number}.example", instance=str(number)))
+            assert all(client.answer().startswith(UNDECIDED) for client in others)
+            assert first.ask(recipient="postmaster@example.org") == "DUNNO"
+        eventually(lambda: first.ask().startswith("DEFER_IF_PERMIT 4.2.0"))
+        assert greylist.stats()["records"] <= 1 + LEAST_CHECKS
+
+
+def test_the_newest_checks_are_admitted_and_their_number_follows_the_speed_of_the_node():
+    admission = CheckAdmission(timely_seconds=1)
+    admission.waiting.update(dict.fromkeys(range(1_000)))
+    rounds = []
+    for seconds in (0.1, 0.1, 1.5, 0.1):
+        rounds.append(admission.admit(0))
+        for check in rounds[-1]:
+            admission.note_decided(check, seconds)
+    assert rounds[0][0] == 999
+    assert [len(each) for each in rounds] == [16, 32, 64, 16]
 
 
 def test_checks_whose_callers_have_given_up_are_not_carried_out(cluster, monkeypatch):
