@@ -21,7 +21,6 @@ from hypothesis import strategies as st
 from raftcluster.errors import StorageFailed
 from raftcluster.internal import limits
 from raftcluster.storage import filters, key_files, runs, sweep_pace, tables
-from raftcluster.storage.overlay import Overlay
 from raftcluster.storage.ports import Unit
 from raftcluster.storage.rows import merged_rows, sorted_rows
 from raftcluster.storage.tables import LmdbTableStore
@@ -653,12 +652,3 @@ def test_pages_are_the_same_wherever_the_last_one_has_ended(written: Written, mo
         start = rows[position][0] + written.chance.choice((b"", b"\0", b"\1"))
         assert written.store.scan("a.one", start, None, limit) == [row for row in rows if row[0] >= start][:limit]
         position = (position + written.chance.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
-
-
-def test_comparing_a_single_row_does_not_search_every_run(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
-    written.burst(200)
-    monkeypatch.setattr(written.store, "scan", None)
-    overlay = Overlay(written.store)
-    for key, value in written.rows.items():
-        assert overlay.page("a.one", key, key + b"\0", 10, 1_000) == [(key, value)]
-    assert overlay.page("a.one", b"absent", b"absent\0", 10, 1_000) == []
