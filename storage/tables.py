@@ -50,6 +50,7 @@ from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
 from raftcluster.storage.sweep_pace import SweepPace
 from raftcluster.storage.view import ANCHOR, CHECKPOINT, INDEX, StoreState, View, read_reached
+from raftcluster.storage.warm_up_pace import ThreadUsage, WarmUpPace
 
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database, Transaction
@@ -64,8 +65,6 @@ IDLE_SECONDS: Final = 300.0
 """After this long without a burst a table is idle, and its runs are swept even if their generation is not full."""
 CLOSE_SECONDS: Final = 5.0
 """`close` sweeps the runs of small tables for at most this long. The next process sweeps the rest."""
-WARM_UP_PAUSE_FACTOR: Final = 2.0
-"""A slice of the warm-up is followed by a pause that is this many times as long."""
 RECENT_ROWS: Final = 64
 """A view caches at most this many rows."""
 RECENT_KEY_BYTES: Final = 16
@@ -140,8 +139,7 @@ class LmdbTableStore:
         self._last_burst_at: dict[str, float] = {}
         """Maps tables to the time of their last burst, by the monotonic clock."""
         self._sweep_pace = SweepPace(bounds.slice_keys, self._opened_at)
-        self._warm_up_at = 0.0
-        """The next slice of the warm-up is due at this time."""
+        self._warm_up_pace = WarmUpPace()
         self._key_files = key_files.KeyFiles(path)
         try:
             env.database(CHECKPOINT)
@@ -312,21 +310,21 @@ class LmdbTableStore:
             self._key_files.write_next(self._state, now)
             due_times.append(self._sweep_pace.due_at)
         if self._preloader.has_work or self._filter_builder.has_work:
-            if now >= self._warm_up_at:
+            if now >= self._warm_up_pace.due_at:
                 self._warm_up()
-            due_times.append(self._warm_up_at)
+            due_times.append(self._warm_up_pace.due_at)
         return max(0.0, min(due_times) - time.monotonic()) if due_times else None
 
     def _warm_up(self) -> None:
         """Read a piece of the file into the cache or, after that, a slice of keys into a filter."""
-        began = time.monotonic()
+        before = ThreadUsage.now()
         if self._preloader.has_work:
             self._preloader.read_piece()
         elif completed := self._filter_builder.read_slice(self._state):
             self._state = self._state._replace(filters=self._state.filters | completed)
             self._is_view_stale = True
-        ended = time.monotonic()
-        self._warm_up_at = ended + WARM_UP_PAUSE_FACTOR * (ended - began)
+        log_frames = self._count_log_frames() if self._count_log_frames else 0
+        self._warm_up_pace.on_slice(before, ThreadUsage.now(), log_frames)
 
     def _write_log_end(self) -> bool:
         # A full disk is reported by the log, and by the next unit.

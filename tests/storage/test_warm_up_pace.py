@@ -1,0 +1,17 @@
+"""The warm-up takes a third of a cloud volume while changes arrive, however fast that answers."""
+
+import pytest
+
+from raftcluster.storage.warm_up_pace import ThreadUsage, WarmUpPace
+
+
+@pytest.mark.parametrize(
+    ("reads", "size", "busy_seconds"), [(0, 0, 0.015), (50, 204_800, 0.050), (0, 1_000_000, 0.025)]
+)
+def test_a_slice_is_followed_by_a_pause_for_what_it_has_used(reads, size, busy_seconds):
+    pace = WarmUpPace()
+    pace.on_slice(ThreadUsage(10, 0, 0), ThreadUsage(10.005, reads, size), log_frames=1)
+    assert pace.due_at == pytest.approx(10 + busy_seconds)
+
+    pace.on_slice(ThreadUsage(20, 0, 0), ThreadUsage(20.005, reads, size), log_frames=1)
+    assert pace.due_at == pytest.approx(20.015)
