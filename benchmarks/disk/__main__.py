@@ -29,6 +29,7 @@ from benchmarks.disk.meter import Meter
 from benchmarks.disk.population import Population
 from benchmarks.disk.rented_host import Limits, RentedHost
 from benchmarks.large_site.scenarios import BACKUP, LIST, Site
+from benchmarks.peers.client import wait_for_port
 from tests.support.helpers import eventually
 
 DEADLINE_SECONDS: Final = 1_800.0
@@ -94,6 +95,8 @@ def _start(*hosts: RentedHost) -> None:
     began = time.monotonic()
     for host in hosts:
         eventually(partial(is_ready, host), DEADLINE_SECONDS, f"{host.name} votes and says OK")
+        assert host.child is not None
+        wait_for_port(host.child, host.policy_port)  # A node may say OK before it listens for mail.
 
 
 def _form_cluster(hosts: list[RentedHost], source: Path) -> None:
