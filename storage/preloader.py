@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,19 +18,37 @@ PIECE_BYTES: Final = MIB
 """One step reads this much, which takes a cloud volume 8 ms."""
 MEMORY_SHARE: Final = 0.5
 """A file is read only if it fits into this share of the host's memory, because other programs need the rest."""
+OWN_CGROUPS: Final = Path("/proc/self/cgroup")
+CGROUPS: Final = Path("/sys/fs/cgroup")
+_LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
+"""Maps a controller to the file with its limit of memory. In version 2 of cgroups, the controller has no name."""
 
 log = logging.getLogger(__name__)
+
+
+def _memory_bytes() -> int:
+    """Return the size of the host's memory, or the limit of this process's container or service if that is lower."""
+    sizes = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    with suppress(OSError, ValueError):
+        for line in OWN_CGROUPS.read_text().splitlines():
+            _, controller, name = line.split(":", 2)
+            if controller not in _LIMIT_FILES:
+                continue
+            own_group = Path(name.lstrip("/"))
+            for group in (own_group, *own_group.parents):
+                with suppress(OSError, ValueError):  # A group without a limit has no such file, or says "max".
+                    sizes.append(int((CGROUPS / controller / group / _LIMIT_FILES[controller]).read_text()))
+    return min(sizes)
 
 
 class Preloader:
     """Reads a file once, piece by piece."""
 
     def __init__(self, file: Path) -> None:
-        memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         size = file.stat().st_size
         self._file = file
         self._position = 0
-        self._end = size if size <= MEMORY_SHARE * memory_bytes else 0
+        self._end = size if size <= MEMORY_SHARE * _memory_bytes() else 0
 
     @property
     def has_work(self) -> bool:

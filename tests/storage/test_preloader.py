@@ -55,3 +55,22 @@ def test_half_of_the_memory_is_left_to_others(
     while reader.has_work:
         reader.read_piece()
     assert bytes_read[file.stat().st_ino] == wanted
+
+
+@pytest.mark.parametrize(
+    ("line", "limit_file", "limit", "is_read"),
+    [
+        ("0::/system.slice/mail.service", "system.slice/mail.service/memory.max", "150000", False),
+        ("0::/system.slice/mail.service", "system.slice/memory.max", "150000", False),
+        ("0::/", "memory.max", "max", True),
+        ("4:memory:/docker/abc", "memory/memory.limit_in_bytes", "150000", False),
+    ],
+)
+def test_the_limit_of_a_container_counts_as_the_memory(tmp_path, monkeypatch, line, limit_file, limit, is_read):
+    (tmp_path / "own").write_text(f"3:cpu:/other\n{line}\n")
+    (tmp_path / limit_file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / limit_file).write_text(f"{limit}\n")
+    (tmp_path / "data.mdb").write_bytes(bytes(100_000))
+    monkeypatch.setattr(preloader, "OWN_CGROUPS", tmp_path / "own")
+    monkeypatch.setattr(preloader, "CGROUPS", tmp_path)
+    assert Preloader(tmp_path / "data.mdb").has_work == is_read
