@@ -14,6 +14,7 @@ recognise. The rows always come from LMDB.
 from __future__ import annotations
 
 import os
+import resource
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
@@ -83,11 +84,15 @@ class ReadAhead:
     def _windows(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[Iterator[_Item]]:
         """Yield `items` in parts, and ask for the leaves of each part before it begins."""
         yield islice(items, SHORT_SCAN_ROWS)
+        last_blocks = None
         tree = _read_tree(transaction, database)
         window = FIRST_WINDOW_LEAVES
         # The number of rows in a leaf varies, so each part finds its leaves by its own first key.
         while tree and (item := next(items, None)) is not None:
-            self._request(islice(self._leaves(tree.root, tree.depth, _key_of(item), None), window))
+            blocks = _blocks_read()
+            if blocks != last_blocks:  # Otherwise the last part was in the cache, and this one probably is, too.
+                self._request(islice(self._leaves(tree.root, tree.depth, _key_of(item), None), window))
+            last_blocks = blocks
             yield iter([item])
             yield islice(items, (window - 1) * tree.rows // tree.leaves)
             window = min(2 * window, MAX_WINDOW_LEAVES)
@@ -134,6 +139,11 @@ class ReadAhead:
                 if len(group) > 1:
                     size = (group[-1] - group[0] + 1) * self._page_bytes
                     os.posix_fadvise(self._file.fileno(), group[0] * self._page_bytes, size, os.POSIX_FADV_WILLNEED)
+
+
+def _blocks_read() -> int:
+    """Return how many blocks this thread has requested from disks."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
 
 
 def _key_of(item: bytes | tuple[bytes, bytes]) -> bytes:

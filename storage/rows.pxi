@@ -173,8 +173,10 @@ cdef class merged_rows:
     cdef bytes removed, last
     cdef KeyPlace* heap
     cdef Py_ssize_t size, runs
+    cdef bint only_live
 
-    def __cinit__(self, runs, table, bytes removed):
+    def __cinit__(self, runs, table, bytes removed, bint only_live=False):
+        self.only_live = only_live
         self.sources, self.runs, self.removed = [*runs, table], len(runs), removed
         self.rows = [None] * len(self.sources)
         self.heap = <KeyPlace*>PyMem_Malloc(len(self.sources) * sizeof(KeyPlace))
@@ -195,16 +197,23 @@ cdef class merged_rows:
     def __next__(self):
         cdef Py_ssize_t source
         cdef bytes key, value
+        cdef tuple row
         while self.size:
             source = self.heap[0].number
-            key, value = self.rows[source]
+            row = self.rows[source]
+            key, value = row
             if not self.read(source, self.heap):
                 self.size -= 1
                 self.heap[0] = self.heap[self.size]
             self.sink(0)
             if key != self.last:
                 self.last = key
-                return key, value if source >= self.runs else None if value == self.removed else value[1:]
+                if source >= self.runs:
+                    return row
+                if value != self.removed:
+                    return key, value[1:]
+                if not self.only_live:
+                    return key, None
         raise StopIteration
 
     cdef bint read(self, Py_ssize_t source, KeyPlace* place) except -1:

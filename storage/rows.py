@@ -116,11 +116,17 @@ def sorted_rows(changes: Changes, kept: bytes, removed: bytes | None) -> Iterato
 
 
 @kernel
-def merged_rows(runs: Sequence[Iterator[Row]], table: Iterator[Row], removed: bytes) -> Iterator[Change]:
-    """Yield the newest version of every key, in key order. The newest of the `runs` must come first."""
+def merged_rows(
+    runs: Sequence[Iterator[Row]], table: Iterator[Row], removed: bytes, only_live: bool = False
+) -> Iterator[Change]:
+    """Yield the newest version of every key, in key order. The newest of the `runs` must come first.
+
+    With `only_live`, the keys whose newest version is a removal are left out.
+    """
     versions = [((key, None if row == removed else row[1:]) for key, row in run) for run in runs]
     last = None
     for change in merge(*versions, table, key=_key):  # Equal keys keep the order of the sources.
         if change[0] != last:
             last = change[0]
-            yield change
+            if change[1] is not None or not only_live:
+                yield change

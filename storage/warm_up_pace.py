@@ -14,7 +14,9 @@ TIME_SHARE: Final = 1 / 3
 READS_PER_SECOND: Final = 1_000
 BYTES_PER_SECOND: Final = 40_000_000
 IDLE_SECONDS: Final = 1.0
-"""The limits on reads and bytes are lifted while the node's log has not grown for this long."""
+"""A node is idle while its log has not grown for this long."""
+IDLE_TIME_SHARE: Final = 5 / 6
+"""An idle node takes this share of the time, and has no limit on reads and bytes."""
 _BLOCK_BYTES: Final = 512
 
 
@@ -44,9 +46,10 @@ class WarmUpPace:
         if log_frames != self._log_frames:
             self._log_frames = log_frames
             self._idle_at = after.time + IDLE_SECONDS
-        seconds = (after.time - before.time) / TIME_SHARE
+        elapsed = after.time - before.time
+        seconds = elapsed / IDLE_TIME_SHARE
         if after.time < self._idle_at:
             for_reads = (after.reads - before.reads) / READS_PER_SECOND
             for_bytes = (after.bytes - before.bytes) / BYTES_PER_SECOND
-            seconds = max(seconds, for_reads, for_bytes)
+            seconds = max(elapsed / TIME_SHARE, for_reads, for_bytes)
         self.due_at = before.time + seconds

@@ -34,6 +34,7 @@ def requests(monkeypatch):
             found.append(set(re.findall(rb"(key-\d{6})\0{150}", os.pread(descriptor, size, position))))
 
     monkeypatch.setattr(os, "posix_fadvise", advise)
+    monkeypatch.setattr("raftcluster.storage.read_ahead._blocks_read", lambda: len(found))  # Nothing is cached.
     return found
 
 
@@ -45,6 +46,12 @@ def test_a_whole_table_is_asked_for_in_few_requests_before_it_is_read(store, req
             assert len(read) <= SHORT_SCAN_ROWS or any(row[0] in keys for keys in requests[-3:])
     assert read == ROWS
     assert len(requests) < 25
+
+
+def test_a_scan_stops_asking_when_its_pages_are_cached(store, requests, monkeypatch):
+    monkeypatch.setattr("raftcluster.storage.read_ahead._blocks_read", lambda: 0)
+    assert store.scan("a.one", limit=len(ROWS)) == ROWS
+    assert len(requests) == 1
 
 
 def test_a_short_scan_and_a_look_up_ask_for_nothing(store, requests):
@@ -74,5 +81,5 @@ def test_a_page_that_is_not_understood_changes_no_result(store, monkeypatch):
         return bytes(page[: chance.choice((10, 100, None, None))])
 
     monkeypatch.setattr(os, "pread", garbled)
-    for _ in range(20):
-        assert store.scan("a.one", limit=len(ROWS)) == ROWS
+    for start in range(0, len(ROWS), 50):
+        assert store.scan("a.one", ROWS[start][0], limit=100) == ROWS[start : start + 100]

@@ -14,4 +14,4 @@ def test_a_slice_is_followed_by_a_pause_for_what_it_has_used(reads, size, busy_s
     assert pace.due_at == pytest.approx(10 + busy_seconds)
 
     pace.on_slice(ThreadUsage(20, 0, 0), ThreadUsage(20.005, reads, size), log_frames=1)
-    assert pace.due_at == pytest.approx(20.015)
+    assert pace.due_at == pytest.approx(20.006)
