@@ -48,6 +48,8 @@ from raftcluster.storage import disk
 from raftcluster.storage.directory import open_file, sync_directory
 from raftcluster.storage.ports import Chunk, InvalidSnapshot, Snapshot, validated
 
+_SYNC_BYTES: Final = 8 * limits.MIB
+"""A file is synced after this many bytes. One sync of gigabytes at its end would hold up a node on the same disk."""
 FORMAT: Final = 1
 FORMAT_WITH_FILES: Final = 2
 """Only a backup with files has this format, so that releases which do not know it can read all others."""
@@ -317,10 +319,14 @@ def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
         part.unlink(missing_ok=True)  # an attempt that was killed has left it
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
+            synced = 0
             for piece in content:
                 if not disk.has_space(target.parent):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
                 file.write(piece)
+                if file.tell() - synced >= _SYNC_BYTES:
+                    os.fdatasync(descriptor)
+                    synced = file.tell()
             file.flush()
             os.fsync(file.fileno())
         part.replace(target)
