@@ -288,3 +288,29 @@ def test_a_line_that_matches_other_mail_here_is_named(
     report = lists.load(file, about=about)
     assert report["taken"] == 1
     assert [(each["line"], why in each["why"]) for each in report["warnings"]] == ([(2, True)] if why else [])
+
+
+@pytest.mark.parametrize(
+    "row", ["{};{}", "{},{}", '"{}";"{}"', "{}; {};since May", '{},{},"a, b"', "{}\t{}", "{};{};;"]
+)
+@pytest.mark.parametrize(
+    ("action", "effects"), [("Greylist", ["greylist"]), ("allow", ["allow"]), ("OK", ["allow"]), ("REJECT", [])]
+)
+@pytest.mark.parametrize("pattern", ["bulk.example", "192.0.2.0/24"])
+def test_a_spreadsheets_row_has_the_effect_that_it_names(row, pattern, action, effects):
+    entries, skipped = parse(row.format(pattern, action), "client", "allow")
+    assert [(key[2], effect) for key, (effect, _) in entries.items()] == [(pattern, each) for each in effects]
+    assert len(skipped) == 1 - len(effects)
+
+
+@pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; greylist", "a.example;greylisting breaks them"])
+def test_other_text_behind_a_semicolon_is_a_comment(line):
+    entries, _ = parse(line, "client", "allow")
+    assert [effect for effect, _ in entries.values()] == ["allow"]
+
+
+def test_a_title_of_one_word_is_named():
+    warnings = []
+    parse('Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK', "client", "allow", warnings.append)
+    assert [each.line for each in warnings] == [1, 2]
+    assert "title" in warnings[0].why

@@ -37,6 +37,12 @@ _LINE: Final = re.compile(
         (?: [#;] (?P<comment>.*) )?""",
     re.VERBOSE,
 )
+_CELLS: Final = re.compile(r'(?P<pattern>[^\s#;,/][^\s#;,]*)[;,]"?(?P<action>[\w -]+)"?(?:[;,](?P<comment>.*))?')
+"""A spreadsheet saves a row in this form. Its second cell is an action only if `_ACTION_CELL` matches it."""
+_ACTION_CELL: Final = re.compile(
+    r"ok|permit|allow|(?:white|black)list|opt-(?:in|out)|dunno|reject|defer|discard|hold|deny|block|gr[ae]ylist\w*",
+    re.IGNORECASE,
+)
 _CONTINUATION: Final = re.compile(
     r"\s+(ok|dunno|reject|defer|discard|hold|warn|info|filter|prepend|redirect|bcc|permit"
     r"|\w*grey\w*|\w+_\w+|[45]\d\d)(?=\s|$)",
@@ -56,6 +62,7 @@ _OCTET: Final = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
 _GROUPS: Final = re.compile(r"[0-9a-f]{1,4}(?::[0-9a-f]{1,4}){1,6}")
 _DOMAIN: Final = re.compile(r"(?!.{254})(?>(?:[a-z0-9_-]{1,63}+\.)*)[a-z][a-z0-9_-]{0,62}")
+_TITLE_WARNING: Final = "this single word is taken as a top-level domain; if it is a title, put # before it"
 _HINTS: Final = {
     rules.CLIENT: ("client", "cidr"),
     rules.SENDER: ("sender",),
@@ -108,15 +115,15 @@ def parse(
         kind = None if conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
         if kind and entries.setdefault((which, kind, line), plain) == plain:
             continue
-        found = _LINE.fullmatch(line)
-        assert found is not None, "the grammar covers every line that is no comment"
-        written, action, comment = found.groups("")
+        written, action, comment = _split(line)
         try:
             keyword = written.lower()
             if conditions or keyword in ("if", "endif"):
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
             own = _effect(action.strip().lower(), effect) if action else effect
+            if not action and _may_be_title(written):
+                on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], _TITLE_WARNING))
             for kind, pattern in to_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
@@ -137,6 +144,21 @@ def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
     """Return the kind and the normal form of a pattern, or of each network in a range. Raises `Rejected`."""
     networks = to_networks(written) if about == rules.CLIENT and "-" in written else []
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
+
+
+def _split(line: str) -> tuple[str, ...]:
+    """Return the pattern, the action and the comment of a line."""
+    found = _CELLS.fullmatch(line)
+    if found is None or not _ACTION_CELL.fullmatch(found["action"].strip()):
+        found = _LINE.fullmatch(line)
+    assert found is not None, "the grammar covers every line that is no comment"
+    return found.groups("")
+
+
+def _may_be_title(written: str) -> bool:
+    """Return True for a single word, unless it is a country's domain or a name that Postfix gives to clients."""
+    word = _unquote(written).lower()
+    return bool(re.fullmatch(r"[^\W\d][\w-]{2,}", word)) and word not in ("unknown", "localhost")
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
@@ -162,9 +184,9 @@ def _effect(action: str, default: str) -> str:
     """Return the effect of an action in Postfix's tables."""
     if not action:
         return default
-    if action.split()[0] == "ok" or action == "permit":
+    if action.split()[0] == "ok" or action in ("permit", "allow", "whitelist", rules.OPT_OUT):
         return rules.OPT_OUT if default in rules.OPTS else rules.ALLOW
-    if _GREYLISTING.fullmatch(action):
+    if _GREYLISTING.fullmatch(action) or action == rules.OPT_IN:
         return rules.OPT_IN if default in rules.OPTS else rules.GREYLIST
     if action == "dunno":
         raise Rejected("DUNNO decides nothing", remedy="for an exception to a wider line write OK or greylist")
