@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 NEWEST_POSTFIX: Final = (3, 11)
@@ -29,7 +29,15 @@ _WITHOUT_ARGUMENT: Final = re.compile(
     | check_(?:recipient_maps|relay_domains)""",
     re.VERBOSE,
 )
-_ACTION: Final = re.compile(r"ok|relay|dunno|bcc|discard|filter|hangup|hold|info|prepend|redirect|warn|[0-9]+")
+_ACTION: Final = re.compile(
+    r"""(?: ok | relay | dunno | reject | defer | defer_if_(?:permit|reject) | bcc | discard | filter | hangup | hold
+        | info | prepend | redirect | warn | [45][0-9][0-9] ) (?:[ \t].*)?
+    | [0-9]+""",
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+"""Any text may follow an action after white space. Postfix reads every other result as a list of restrictions."""
+FINAL_RESTRICTIONS: Final = ("permit", "reject", "defer")
+"""Postfix does not look at the rest of a list behind one of these."""
 
 
 def is_restriction(word: str) -> bool:
@@ -38,6 +46,42 @@ def is_restriction(word: str) -> bool:
 
 
 def is_action(text: str, classes: Collection[str]) -> bool:
-    """Return True if `text` begins as the result of an access table must, at a site with these restriction classes."""
-    word = re.split(r"[\s,]", text.strip())[0]
-    return word in classes or is_restriction(word) or bool(_ACTION.fullmatch(word.lower()))
+    """Return True if Postfix can use `text` as the result of an access table, at a site with these classes."""
+    return not action_fault(text, classes, final_classes=())
+
+
+def action_fault(text: str, classes: Collection[str], final_classes: Collection[str]) -> str:
+    """Return why Postfix cannot use `text` as the result of an access table, or an empty text if it can.
+
+    `classes` are the site's restriction classes, and `final_classes` those of them that decide about every mail.
+    """
+    text = text.strip()
+    if _ACTION.fullmatch(text):
+        return ""
+    words = re.findall(r"[^\s,]+", text)
+    if not words:
+        return f"{text!r:.80} is not an action"
+    if "$" in words[0]:  # A table of regular expressions makes the action from what it has matched.
+        return ""
+    if fault := _list_fault(iter(words), classes, final_classes):
+        return fault
+    if ":" in text:
+        return f"{text!r:.80} has a colon; put a table or a policy service into a restriction class, and name that"
+    return ""
+
+
+def _list_fault(words: Iterator[str], classes: Collection[str], final_classes: Collection[str]) -> str:
+    for word in words:
+        if word.lower() in FINAL_RESTRICTIONS or word in final_classes or "$" in word:
+            break
+        if word.startswith("#"):
+            return "a comment must stand on a line of its own"
+        if word.isdecimal():
+            return f"{word!r:.80} is not an action here; only a code from 400 to 599 may have a space and a text"
+        if word not in classes and not is_restriction(word):
+            if _ACTION.fullmatch(word):
+                return f"the action {word!r} must come first, and have no comma behind it"
+            return f"{word!r:.80} is not an action, a restriction or a class"
+        if WITH_ARGUMENT.fullmatch(word.lower()):
+            next(words, None)
+    return ""

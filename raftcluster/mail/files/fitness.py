@@ -14,7 +14,7 @@ from typing import Final
 
 from raftcluster.mail.files.entries import read_entries
 from raftcluster.mail.postconf import Configuration, is_missing, split_entry, split_list
-from raftcluster.mail.restriction_names import NEWEST_POSTFIX, is_action
+from raftcluster.mail.restriction_names import FINAL_RESTRICTIONS, NEWEST_POSTFIX, action_fault
 
 _OF_NETWORKS: Final = ("networks", "_hosts", "_clients", "_exceptions", "_exclusions", "debug_peer_list")
 _OF_DOMAINS: Final = ("_domains", "mydestination")
@@ -66,8 +66,23 @@ def _network_fault(pattern: str) -> str:
 def _in_access_table(configuration: Configuration, kind: str, text: str) -> Iterator[str]:
     if configuration.version > NEWEST_POSTFIX:
         return
-    classes = {name for each in (None, *configuration.services.values()) for name in configuration.classes(each)}
+    classes = {
+        name: split_list(configuration.value(name, service))
+        for service in (*configuration.services.values(), None)
+        for name in configuration.classes(service)
+    }
+    final_classes = _final_classes(classes)
     for entry in read_entries(text):
         _, action = split_entry(kind, " ".join(each.text for each in entry.lines))
-        if action and "$" not in action.split()[0] and not is_action(action, classes):
-            yield f"line {entry.number}: {action.split()[0]!r:.80} is not an action, a restriction or a class"
+        if action and (fault := action_fault(action, classes, final_classes)):
+            yield f"line {entry.number}: {fault}"
+
+
+def _final_classes(classes: dict[str, list[str]]) -> set[str]:
+    """Return the names of the restriction classes that decide about every mail, also by way of another class."""
+    final: set[str] = set()
+    for _ in classes:  # Each round finds those that are nested one level deeper.
+        for name, items in classes.items():
+            if any(item.lower() in FINAL_RESTRICTIONS or item in final for item in items):
+                final.add(name)
+    return final
