@@ -125,8 +125,9 @@ def release(
     you confirm. Each message goes to all recipients that have not got it yet, or only to the one that --recipient
     names. Messages that a filter has marked as malware are left out.
 
-    With --alone, a host releases a message even without a quorum, and records the release in the cluster later. Only
-    root and the node's user may use --alone.
+    With --alone, a host releases a message even without a quorum, and records the release in the cluster later. It also
+    does without the host that has held the message. If that is set up differently, the message may bounce or miss a
+    filter. Only root and the node's user may use --alone.
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)

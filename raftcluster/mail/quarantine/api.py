@@ -556,6 +556,9 @@ class Quarantine:
         cluster and the audit trail once there is a quorum again. Until then no other node knows of it, so a release
         there delivers the message a second time. Nor does this node know what others have done since it was cut off.
 
+        Unlike `release`, it uses this host's Postfix even if the host that has held the message is down and set up
+        differently. The message may then bounce, or miss a filter.
+
         Args:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.

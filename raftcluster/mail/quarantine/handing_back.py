@@ -20,7 +20,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal
 from raftcluster.extension import MemberLinks
 from raftcluster.internal.background import Background
 from raftcluster.internal.limits import KIB
-from raftcluster.mail.postconf import MAPPINGS, Configuration, change_times, read_configuration
+from raftcluster.mail.postconf import MAPPINGS, Configuration, change_times, read_configuration, split_list
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.attachment import Deliver
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
@@ -39,10 +39,35 @@ OUTCOME_SECONDS: Final = 660.0
 _CHUNK_BYTES: Final = 256 * KIB
 _KEY_PREFIX: Final = b"quarantine-outline/"
 _OUTLINED: Final = (*MAPPINGS, "content_filter", "smtpd_proxy_filter", "virtual_mailbox_domains")
+_RELAYED: Final = "the domains that it relays"
 _ERRORS: Final = {each.__name__: each for each in (DeliveryDeferred, DeliveryFailed, OutcomeUnknown)}
 
 Outline = dict[str, str]
 """Maps parameters to what matters about them. It is empty for a host whose Postfix is not known."""
+
+
+def to_outline(configuration: Configuration) -> Outline:
+    """Return what must be equal on two hosts for each to release the mail of the other."""
+    used = {setting.rpartition("/")[2] for setting, value in configuration.settings() if value}
+    outline = {name: "set" if name in used else "" for name in _OUTLINED}
+
+    def items(name: str) -> set[str]:
+        return {item.lower().removeprefix("proxy:") for item in split_list(configuration.value(name))}
+
+    # A host's own names differ on equal hosts, and mail to them is not relayed even if relay_domains has them.
+    outline[_RELAYED] = " ".join(sorted(items("relay_domains") - items("mydestination") - items("myhostname")))
+    # A host of release 0.4 knows only this form.
+    written = configuration.value("relay_domains")
+    outline["relay_domains"] = "" if written == configuration.value("mydestination") else written
+    return outline
+
+
+def differences(own: Outline, theirs: Outline) -> list[str]:
+    """Return the names of the things in which two outlines differ."""
+    names = [name for name in own if name in theirs]
+    if _RELAYED in names:
+        names.remove("relay_domains")
+    return [name for name in names if own[name] != theirs[name]]
 
 
 class HandingBack(Background):
@@ -67,8 +92,7 @@ class HandingBack(Background):
         if peer is None or not (own := self._own_outline()):
             return self._deliver
         is_up = self._learn_outline(peer)
-        theirs = self._known_outline(peer)
-        differing = [name for name in own if theirs.get(name, own[name]) != own[name]]
+        differing = differences(own, self._known_outline(peer))
         if not differing:
             return self._deliver
         if is_up:
@@ -77,7 +101,7 @@ class HandingBack(Background):
             f"{holder} has held this mail and does not answer; its Postfix differs from this host's in "
             f"{', '.join(differing)}, so from here the mail could bounce or miss a filter",
             subject=holder,
-            remedy=f"release it when {holder} runs again; if that host is gone for good, remove it first",
+            remedy=f"release it when {holder} runs again, or risk that with `quarantine release ID NUMBER --alone`",
         )
 
     def serve(self, stream: Stream) -> None:
@@ -103,13 +127,7 @@ class HandingBack(Background):
                 times = None if own is None else change_times(own[0].directory)
                 configuration = read_configuration()
                 own = self._own = None if configuration is None else (configuration, times)
-        if own is None:
-            return {}
-        used = {setting.rpartition("/")[2] for setting, value in own[0].settings() if value}
-        outline = {name: "set" if name in used else "" for name in _OUTLINED}
-        # Below compatibility level 2, relay_domains defaults to the host's own names, which differ on equal hosts.
-        relayed = own[0].value("relay_domains")
-        return outline | {"relay_domains": "" if relayed == own[0].value("mydestination") else relayed}
+        return {} if own is None else to_outline(own[0])
 
     def _learn_outline(self, peer: str) -> bool:
         """Ask a member for its outline and store it. Return False if it does not answer."""

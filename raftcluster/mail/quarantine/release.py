@@ -24,6 +24,7 @@ from raftcluster.internal.request_ids import exempt_from_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.attachment import Attachment, Deliver
+from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.features import UPKEEP
 from raftcluster.mail.quarantine.ids import to_ident
 from raftcluster.mail.quarantine.machine import (
@@ -54,6 +55,8 @@ RETRY_SECONDS: Final = 0.2
 
 log = logging.getLogger("raftcluster.quarantine")
 
+_DeliveryOf = Callable[[HeldMessage], Deliver]
+
 
 class Releaser:
     """Carries out the releases of one node, each on the thread of its caller."""
@@ -62,7 +65,7 @@ class Releaser:
         self,
         host: Host,
         attachment: Attachment,
-        delivery_of: Callable[[HeldMessage], Deliver],
+        delivery_of: _DeliveryOf,
         enable_feature: Callable[[str], None],
         alone: AloneReleases | None,
     ) -> None:
@@ -76,9 +79,11 @@ class Releaser:
     def release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
         """Deliver a message under a claim. `Quarantine.release` describes the arguments and the errors."""
         with exempt_from_once():
-            return self._release(id, number, author, again, claim, deadline)
+            return self._release(id, number, author, again, claim, deadline, self._delivery_of)
 
-    def _release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
+    def _release(
+        self, id: str, number: int, author: str, again: bool, claim: float, deadline: float, delivery_of: _DeliveryOf
+    ) -> RecipientState:
         self._attachment.check_can_deliver()
         ident = to_ident(id)
 
@@ -95,12 +100,11 @@ class Releaser:
             raise with_alone_advice(error, id, str(number)) from error
         self._attachment.check_seal(message)
         with self._alone.ordinary(ident, number) if self._alone else nullcontext():
-            return self._claim_and_deliver(message, last, author, claim, deadline)
+            return self._claim_and_deliver(delivery_of(message), message, last, author, claim, deadline)
 
     def _claim_and_deliver(
-        self, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
+        self, deliver: Deliver, message: HeldMessage, last: Release, author: str, claim: float, deadline: float
     ) -> RecipientState:
-        deliver = self._delivery_of(message)
         ident = message.content.id
         number = last.number
         arguments: Sequence[Value] = [ident, number, self._host.id, self._host.name, author, milliseconds(claim)]
@@ -167,7 +171,9 @@ class Releaser:
         number = to_count(number, "number")
         check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
         if self._has_quorum():
-            return self.release(id, number, author, again, limits.QUARANTINE_CLAIM_SECONDS, core_limits.CALL_SECONDS)
+            claim = limits.QUARANTINE_CLAIM_SECONDS
+            with exempt_from_once():
+                return self._release(id, number, author, again, claim, core_limits.CALL_SECONDS, self._delivery_alone)
 
         def read(tables: ReadTables, now: int) -> HeldMessage:
             message = read_message(tables, now, ident)
@@ -182,9 +188,20 @@ class Releaser:
             body = self._attachment.read_body(message.content)
             recipient = message.envelope.recipients[number - 1]
             end = _boot_seconds() + limits.QUARANTINE_CLAIM_SECONDS
-            send = partial(self._delivery_of(message), message.envelope, recipient, body, lambda: end - _boot_seconds())
+            send = partial(
+                self._delivery_alone(message), message.envelope, recipient, body, lambda: end - _boot_seconds()
+            )
             self._alone.deliver(ident, number, author, send)
             return recipient_state(recipient, self._alone.with_notes(ident, self._read_release(ident, number)))
+
+    def _delivery_alone(self, message: HeldMessage) -> Deliver:
+        """Return the usual delivery, or this host's own if the usual one needs a host that is down."""
+        try:
+            return self._delivery_of(message)
+        except DeliveryDeferred as error:
+            log.warning("%s; it is released here, as was asked", error.message)
+            assert self._attachment.deliver is not None
+            return self._attachment.deliver
 
     def _has_quorum(self) -> bool:
         try:

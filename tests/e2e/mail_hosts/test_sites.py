@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.mail.files.fitness import unusable_lines
+from raftcluster.mail.postconf import read_configuration
 from raftcluster.mail.postfix import probes
+from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, Site, smtpd
@@ -123,17 +128,62 @@ def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
     assert done.returncode == 4 and "line 2" in done.stderr and "198.19.5.0" in done.stderr
 
 
-def test_mail_of_the_backup_mx_is_released_through_it_or_not_at_all(world):
+def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(world):
+    words = ["OK", "dunno", "REJECT", "permit", "250", "554", "warn", "strict", "lax", "permit_mynetworks", "rejetc"]
+    tails = ["", " # since May", ", a partner", " OK", ",reject", "\tstrict", " why: spam", ", sleep 0, lax junk", ","]
+    actions = [word + tail for word in words for tail in tails]
+    table = "".join(f"r{number}@{names.DOMAIN} {action}\n" for number, action in enumerate(actions))
+    main = {
+        "smtpd_restriction_classes": "lax, strict, open",
+        "strict": "reject_non_fqdn_sender",
+        "lax": "strict, open",
+        "open": "permit",
+        "smtpd_recipient_restrictions": "check_recipient_access texthash:$tables/access",
+        "smtpd_soft_error_limit": "1000",
+        "smtpd_hard_error_limit": "1000",
+    }
+    world.primary.configure(Site(main, SMTP, {"access": table}))
+    assert world.primary.start()
+    codes = world.talk(25, "outsider", "any", [line.split()[0] for line in table.splitlines()])
+    configuration = read_configuration(world.primary.directory)
+    faults = partial(unusable_lines, configuration, "smtpd_recipient_restrictions", "texthash")
+    deferred = {action for action, code in zip(actions, codes, strict=True) if code == 451}
+    assert {"strict # since May", "OK, a partner", "250 OK"} <= deferred
+    assert {action for action in actions if any(faults(f"key {action}"))} == deferred
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "are_equal"),
+    [
+        ("$mydestination, a.example", "$mydestination, a.example", True),
+        ("a.example b.example", "B.example,a.example, $myhostname", True),
+        ("$mydestination", "", True),
+        ("$mydestination, a.example", "$mydestination", False),
+    ],
+)
+def test_hosts_are_equal_if_they_relay_the_same_domains(world, first, second, are_equal):
+    outlines = []
+    for instance, relayed in ((world.primary, first), (world.backup, second)):
+        instance.configure(Site({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
+        outlines.append(to_outline(read_configuration(instance.directory)))
+    assert (differences(*outlines) == []) == are_equal
+
+
+def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(world):
     world.clear()
     set_up(world, world.primary, Site({"virtual_alias_maps": names.ALIASES}, SMTP))
     set_up(world, world.backup, backup_mx(world))
     subject, ids = hold(world, INFO, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
+    urgent, urgent_ids = hold(world, ANN, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
     world.backup.stop()
     with pytest.raises(RaftclusterError, match="at mx2, cannot connect"):
         world.release(ids, 1)
     world.nodes[2].stop()
     with pytest.raises(RaftclusterError, match=r"mx2 has held this mail .* virtual_alias_maps"):
-        world.quarantine(1).release_alone(ids[0], 1)
+        world.quarantine(1).release(ids[0], 1)
+    world.quarantine(1).release_alone(urgent_ids[0], 1)
+    world.wait_for_queues()
+    assert [each.recipient for each in world.take_arrivals(urgent)] == [ANN]
     world.nodes[2].launch(*SERVE)
     eventually(lambda: world.hosts.listens(2, 10023, at="127.0.0.1"))
     settle(each.directory for each in world.nodes.values())
