@@ -46,9 +46,9 @@ _MOVED: Final = {
     "lifecycle.forming.inviter": "FORMING_ALARM_SECONDS REPLACE_SECONDS",
     "lifecycle.forming.roster": "SECRET_FILE_BYTES",
     "lifecycle.machine_watch": "MACHINE_SLOW_SECONDS MACHINE_ALARM_SECONDS",
-    "mail.desk.desk": (
-        "DESK_REQUESTS DESK_ROWS DESK_SEARCH_SECONDS DESK_SEARCH_SHARE DESK_CHANGE_SECONDS DESK_ALLOW_SECONDS"
-    ),
+    "mail.desk.answers": "DESK_CHANGE_SECONDS",
+    "mail.desk.desk": "DESK_REQUESTS DESK_ROWS DESK_SEARCH_SECONDS DESK_SEARCH_SHARE",
+    "mail.desk.waiting": "DESK_ALLOW_SECONDS",
     "mail.files.api": "FILES_BYTES FILES_COMPARE_SECONDS FILES_POLL_SECONDS",
     "mail.files.content": "FILE_PACKED_BYTES",
     "mail.files.limits": "FILE_BYTES FILES FILES_WAIT_SECONDS POSTMAP_SECONDS",

@@ -18,15 +18,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal.reading import Reading
+from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
+from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.idn import spellings_of
-from raftcluster.mail.greylist.lists.index import ALLOWED, LISTED, SILENT
-from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
-from raftcluster.mail.greylist.machine.record import FRESH, Record
-from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, normal_sender, to_bytes, triplet_of
+from raftcluster.mail.greylist.machine.record import FRESH
+from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.copies.copies import MessageLost
@@ -46,38 +45,27 @@ DESK_SEARCH_SECONDS: Final = 1.0
 """One request searches for this long. The page continues the search with its next request."""
 DESK_SEARCH_SHARE: Final = 0.2
 """All searches together may take this share of the time. The rest is for checks."""
-DESK_CHANGE_SECONDS: Final = 10.0
-"""The change that a button makes has this deadline, which outlasts an election."""
-DESK_ALLOW_SECONDS: Final = 86_400
-"""A sender that was let through stays allowed for a day, since mail servers retry within hours."""
 
 
 log = logging.getLogger("raftcluster.web")
 
-Row = dict[str, Value]
-
 _TERM_CHARACTERS: Final = 320
 _EXTENSION: Final = re.compile(r"(?<=[^+@])\+[^@]*(?=@)")
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
-_ADMINISTRATOR: Final = "Ask the mail administrator."
 _WORDS: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
     Claimed: "This mail is being released right now. Search again in two minutes.",
     DeliveryDeferred: "The mail server cannot take it just now; the mail is still held. Try again in a few minutes, "
     "and tell the mail administrator if this lasts.",
     DeliveryFailed: "The mail server has refused this mail or cannot read it; the mail is still held. "
-    f"Trying again will not help. {_ADMINISTRATOR}",
-    Tampered: f"The stored mail is damaged. {_ADMINISTRATOR}",
-    MessageLost: f"This mail is lost: no server has it any more. {_ADMINISTRATOR}",
+    f"Trying again will not help. {ASK_ADMINISTRATOR}",
+    Tampered: f"The stored mail is damaged. {ASK_ADMINISTRATOR}",
+    MessageLost: f"This mail is lost: no server has it any more. {ASK_ADMINISTRATOR}",
     Unavailable: "Too few mail servers are reachable, so nothing was done. Try again in a few minutes.",
     OutcomeUnknown: "It is not certain whether this has worked. Search again in two minutes before you repeat it.",
-    RaftclusterError: f"This server cannot do that. {_ADMINISTRATOR}",
+    RaftclusterError: f"This server cannot do that. {ASK_ADMINISTRATOR}",
 }
 """The first class that fits an error gives its text. The error itself is logged, for the administrator."""
-
-
-class Declined(Rejected):
-    """A refusal that is worded for the help desk already."""
 
 
 class _Part(NamedTuple):
@@ -101,6 +89,7 @@ class Desk:
 
     def __init__(self, greylist: Greylist, quarantine: Quarantine, status: Callable[[], NodeStatus]) -> None:
         self._greylist = greylist
+        self._waiting_mail = WaitingMail(greylist)
         self._quarantine = quarantine
         self._status = status
         self._running = 0
@@ -112,7 +101,7 @@ class Desk:
             "waiting": self._waiting,
             "held": self._held,
             "headers": self._headers,
-            "let-through": self._let_through,
+            "let-through": self._waiting_mail.let_through,
             "release": self._release,
         }
 
@@ -174,60 +163,11 @@ class Desk:
     def _waiting_part(self, search: _Search, after: str) -> _Part:
         settings = self._greylist.settings()
         if settings.privacy:
-            raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {_ADMINISTRATOR}")
+            raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {ASK_ADMINISTRATOR}")
         page = self._greylist.records.page(after=after, selection=search)
-        rows: list[Row] = []
-        for key, packed in page["rows"]:
-            record = Record.unpack(packed)
-            if (triplet := triplet_of(record.triplet)) is None or triplet.network == ANY_NETWORK:
-                continue
-            row: Row = {"mail": key_of(triplet.sender + b"\0" + triplet.recipient).hex(), "time": record.last}
-            if not record.passed:
-                rows.append({**row, **self._waiting_row(record, triplet), "key": key.hex()})
-            elif time.time() - record.last / 1000 < settings.window:  # The retry may have come from another network.
-                rows.append(row)
+        rows = [row for key, packed in page["rows"] if (row := self._waiting_mail.row(key, packed))]
         # The keys are hashes, so the first two bytes of one tell how far the scan has come.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
-
-    def _waiting_row(self, record: Record, triplet: Triplet) -> Row:
-        rule = self._rule(triplet)
-        return {
-            **{name: printable(part) for name, part in triplet._asdict().items()},
-            "attempts": sum(deferred for _, deferred, _ in record.counters),
-            "state": {ALLOWED: "Sender is let through", LISTED: "Must wait, by the administrator’s rule"}.get(rule, ""),
-            "is_done": rule == ALLOWED,
-        }
-
-    def _rule(self, triplet: Triplet) -> str:
-        client = printable(triplet.network).partition("/")[0]
-        with suppress(Rejected):  # One imported record with another kind of network must not end a search.
-            return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule
-        return SILENT
-
-    def _let_through(self, author: str, key: str) -> Row:
-        # A scan begins behind `after`, and a key's beginning comes just before the key.
-        rows = self._greylist.records.page(after=key[:-2])["rows"]
-        triplet = next((triplet_of(Record.unpack(row).triplet) for each, row in rows if each.hex() == key), None)
-        if triplet is None or triplet.network == ANY_NETWORK:
-            raise Declined("This mail is no longer waiting. Search again.")
-        if self._rule(triplet) not in (ALLOWED, LISTED):
-            self._allow(
-                _sender_pattern(triplet.sender), author, f"help desk: mail to {printable(triplet.recipient):.100}"
-            )
-        if self._rule(triplet) == LISTED:
-            raise Declined(f"A rule makes this mail wait. {_ADMINISTRATOR}")
-        return {
-            "state": "Sender is let through",
-            "text": "The mail arrives when the sender’s server tries again, usually within an hour.",
-        }
-
-    def _allow(self, sender: str, author: str, reason: str) -> None:
-        add = partial(self._greylist.lists.add, lifetime=DESK_ALLOW_SECONDS, deadline=DESK_CHANGE_SECONDS)
-        try:
-            add(ALLOW, SENDER, sender, comment="help desk", author=author, reason=reason)
-        except Rejected as error:
-            if error.code != "entry-exists":  # A colleague was quicker.
-                raise
 
     # --- Held mail
 
@@ -305,15 +245,6 @@ class _Search(Selection):
 
 def _folded(address: bytes) -> str:
     return address.decode("utf-8", "backslashreplace").casefold()
-
-
-def _sender_pattern(sender: bytes) -> str:
-    """Return the pattern for this sender alone. The null sender, `user@` and `/.*/` would let many through."""
-    pattern = sender.decode("utf-8", "surrogateescape")
-    with suppress(Rejected):
-        if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:
-            return pattern
-    raise Declined("This mail has no ordinary sender address, so it must wait. It arrives if its server tries again.")
 
 
 def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:

@@ -20,6 +20,7 @@ from raftcluster import Service
 from raftcluster.cli.main import main
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk import desk
+from raftcluster.mail.desk import waiting as waiting_mail
 from raftcluster.mail.greylist import records_api
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
@@ -290,6 +291,7 @@ def test_mail_of_another_host_privacy_and_no_quorum(tmp_path: Path, monkeypatch:
             first.node.greylist.configure({"privacy": False}, deadline=30)
             cluster.stop(1)
             monkeypatch.setattr(desk, "DESK_CHANGE_SECONDS", 0.2)
+            monkeypatch.setattr(waiting_mail, "DESK_CHANGE_SECONDS", 0.2)
             eventually(lambda: "cut off" in web.desk("waiting", address="a@example.net")["warning"])
             assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")
 
