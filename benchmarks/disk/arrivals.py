@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from random import Random
 from typing import Final, NamedTuple
@@ -15,7 +16,7 @@ from benchmarks.large_site.traffic import CONNECTIONS, Connection
 from tests.support.policy_client import request
 
 GIVE_UP_SECONDS: Final = 10.0
-"""A check that has no answer this long after its arrival counts as wrong."""
+"""A check that has waited this long for a connection, or for its answer, counts as wrong."""
 
 
 class Answers(NamedTuple):
@@ -78,11 +79,13 @@ class Arrivals(threading.Thread):
             instance=str(turn),
         )
         port = self._ports[turn % len(self._ports)]
-        try:
-            async with asyncio.timeout_at(arrival + GIVE_UP_SECONDS), self._places[port]:
-                answer = await self._ask(port, question)
-        except (OSError, asyncio.IncompleteReadError):
-            answer = b""
+        answer = b""
+        # The wait for a connection is never cancelled. With thousands waiting, that would keep this thread busy.
+        async with self._places[port]:
+            if time.monotonic() < arrival + GIVE_UP_SECONDS:
+                with suppress(OSError, asyncio.IncompleteReadError):
+                    async with asyncio.timeout(GIVE_UP_SECONDS):
+                        answer = await self._ask(port, question)
         self.answers.is_wrong.append(not answer.startswith(b"action=DUNNO" if is_known else b"action=DEFER"))
         self.answers.seconds.append(time.monotonic() - arrival)
 
