@@ -296,6 +296,8 @@ class ClusterOverview(TypedDict):
     """This is the id of the node that has asked the others."""
     members: list[OverviewRow]
     """This has a row for each member, with its own status if it has answered."""
+    held_messages: NotRequired[int]
+    """The number of messages in the quarantine, including those that were released and have not expired."""
     waiting: NotRequired[list[WaitingRow] | None]
     """These senders wait for their retry. It is None under the setting `privacy`, and absent without mail."""
     waiting_seconds: NotRequired[float]

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftcluster.extension import Extension, NodeContext, StreamService
+from raftcluster.extension import Extension, NodeContext, PagePart, StreamService
 from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import Perishable
 from raftcluster.machine import ReadTables
@@ -20,11 +21,12 @@ from raftcluster.mail.quarantine.copies.copies import STREAM
 from raftcluster.mail.quarantine.copies.former_mail import FORMER_FOLDER, FormerMail
 from raftcluster.mail.quarantine.copies.verification import with_held_mail
 from raftcluster.mail.quarantine.handing_back import RELEASE_STREAM
-from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
+from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine, read_usage
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
 from raftcluster.mail.quarantine.search.reading import read_next_to_expire
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
+from raftcluster.status import ClusterOverview
 from raftcluster.verification.report import VerificationReport
 
 if TYPE_CHECKING:
@@ -145,6 +147,16 @@ class QuarantineExtension(Extension, Perishable):
         if of_cluster := self._host.query(NAME, cluster_alarm, deadline=limits.ALARM_SAMPLE_SECONDS):
             alarms["quarantine-full"] = "; ".join(filter(None, [of_cluster, alarms.get("quarantine-full")]))
         return alarms
+
+    def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:
+        """Add the number of messages in the quarantine."""
+        overview["held_messages"], _ = self._host.query(NAME, lambda tables, _: read_usage(tables))
+
+    def page_part(self) -> PagePart:
+        folder = files("raftcluster.mail.quarantine") / "web"
+        return PagePart(
+            cards=(folder / "cards.html").read_text("utf-8"), script=(folder / "script.js").read_text("utf-8")
+        )
 
     def unready_reason(self) -> str | None:
         return self.held_mail.unready_reason() if self.held_mail else None

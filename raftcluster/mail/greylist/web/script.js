@@ -10,12 +10,19 @@ let overview = null;
 
 const sum = (values) => values.reduce((a, b) => a + b, 0);
 const mean = (counts, end = counts.length) => sum(counts.slice(end - MEAN_SECONDS, end)) / MEAN_SECONDS;
+const total = (counts) => sum(counts.slice(MEAN_SECONDS));
+// With less than a check a second, the present rate is mostly zero. The count of five minutes says more then.
+const isQuiet = (checks) => total(checks) < checks.length - MEAN_SECONDS;
+
+function checksFact({ checks }) {
+  return isQuiet(checks) ? ["Checks in 5 minutes", number(total(checks))] : ["Checks a second", number(mean(checks))];
+}
 
 function showPlot(members) {
   const rates = members.map((each) => each.rates).filter(Boolean);
   const series = ["checks", "deferrals"].map((name) => {
     const counts = rates[0][name].map((_, n) => sum(rates.map((each) => each[name][n] ?? 0)));
-    return { name, values: counts.slice(MEAN_SECONDS).map((_, n) => mean(counts, n + MEAN_SECONDS + 1)) };
+    return { name, counts, values: counts.slice(MEAN_SECONDS).map((_, n) => mean(counts, n + MEAN_SECONDS + 1)) };
   });
   const peak = Math.max(...series[0].values);
   const power = 10 ** Math.floor(Math.log10(Math.max(peak, 1)));
@@ -48,12 +55,14 @@ function showPlot(members) {
       ...times,
     ),
   );
-  show(
-    "rates",
-    ...series.map(({ name, values }) =>
-      html("span", { class: name }, html("b", {}, number(values.at(-1))), ` ${name} a second`),
-    ),
-  );
+  const showsTotals = isQuiet(series[0].counts);
+  byId("plot-unit").hidden = !showsTotals;
+  const figures = series.map(({ name, counts, values }) => {
+    const [figure, unit] = showsTotals ? [total(counts), "in 5 minutes"] : [values.at(-1), "a second"];
+    const noun = figure === 1 ? name.slice(0, -1) : name;
+    return html("span", { class: name }, html("b", {}, number(figure)), ` ${noun} ${unit}`);
+  });
+  show("rates", ...figures);
 }
 
 function showWaiting() {
@@ -111,7 +120,7 @@ addPart({
     showPlot(overview.members);
     showWaiting();
   },
-  memberFacts: ({ rates }) => (rates ? [["Checks a second", number(mean(rates.checks))]] : []),
+  memberFacts: ({ rates }) => (rates ? [checksFact(rates)] : []),
   outageNote: (own) => `The setting on_unavailable decides whether mail passes at ${own.name}.`,
   clear() {
     overview = null;
