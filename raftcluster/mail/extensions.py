@@ -33,7 +33,7 @@ class MailExtensions:
         self.report = ReportExtension(self.maillog)
         self.quarantine = QuarantineExtension(holding, self.maillog)
         self.files = FilesExtension(files)
-        self.desk = DeskExtension(self.greylist, self.quarantine)
+        self.desk = DeskExtension(self.greylist, self.quarantine, self.maillog)
         self.postfix = PostfixExtension(self.greylist, self.policy, self.quarantine)
 
     def __iter__(self) -> Iterator[Extension]:

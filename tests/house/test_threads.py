@@ -23,6 +23,7 @@ BY_HAND = [
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
     ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
     ("raftcluster/lifecycle/forming/empty_host.py", ONE_REQUEST),
+    ("raftcluster/mail/desk/recent.py", ONE_REQUEST),
     ("raftcluster/mail/maillog/disk_reading.py", ONE_REQUEST),
     ("raftcluster/mail/maillog/merge.py", ONE_REQUEST),
     ("raftcluster/membership/joining/address_trial.py", ONE_REQUEST),

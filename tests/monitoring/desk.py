@@ -15,6 +15,7 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Locator, Page, Route, expect
 
+from raftcluster.mail.desk.recent import TABLE_START
 from tests.monitoring import chromium
 from tests.monitoring.chromium import MARKUP, assert_accessible
 from tests.support.helpers import eventually, free_ports
@@ -101,6 +102,9 @@ def test_markup_stays_text_and_one_key_acts(page: Page, web: WebClient, cluster:
     expect(page.locator("#members li")).to_have_count(3)
     expect(page.locator("#desk")).to_be_hidden()
     assert page.locator(".mail").count() == 0
+    expect(page.locator("#quarantine-count")).to_contain_text("1 mail in quarantine")
+    expect(page.locator("#members li")).to_contain_text(["1 % full"] * 3)
+    assert_accessible(page)
 
 
 def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
@@ -202,6 +206,37 @@ def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: C
     requests[1].continue_()
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
     expect(page.get_by_role("progressbar")).to_have_count(0)
+
+
+def test_words_are_found_and_the_page_says_what_it_has_left_out(page: Page, web: WebClient, cluster: Cluster) -> None:
+    first = cluster.nodes[0]
+    hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")
+    sign_in(page, web, "ann")
+    expect(page.get_by_text("Waiting mail was not searched")).to_be_visible()
+    page.get_by_label("Subject").fill("4711 Rechnung")
+    search(page, web, "山田", 1, 0)
+    expect(page.get_by_text("Waiting mail was not searched")).to_be_hidden()
+    expect(page.locator("#waiting-gaps")).to_contain_text("The subject was not searched")
+
+
+def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: Cluster) -> None:
+    """Only a large greylist is searched in the logs first, so the node's first answer is made an unfinished one."""
+    ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
+    sign_in(page, web, "ann")
+    requests: list[Route] = []
+    page.route("**/desk/waiting", lambda route: requests.append(route))
+    page.keyboard.type("twice@\n")
+    eventually(lambda: page.title() and requests)
+    unfinished = {"next": TABLE_START, "progress": 0, "without_log": ["mx3"]}
+    requests[0].fulfill(json=web.desk("waiting", address="twice@") | unfinished)
+    expect(page.locator("#waiting-gaps")).to_contain_text("may still be missing. That includes recent mail at mx3.")
+    waiting = page.locator("#waiting-mails li")
+    waiting.get_by_role("checkbox").check()
+    eventually(lambda: page.title() and len(requests) == 2)
+    requests[1].continue_()
+    expect(page.locator("#waiting-mails-note")).to_have_text("1 mail.")
+    expect(waiting.get_by_role("checkbox")).to_be_checked()
+    expect(page.locator("#waiting-gaps")).to_be_empty()
 
 
 def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster) -> None:

@@ -34,6 +34,7 @@ from typing import Any, Literal, NamedTuple, get_args, get_origin, get_type_hint
 from raftcluster import native
 from raftcluster.consensus import messages
 from raftcluster.lifecycle.backup import file as backup
+from raftcluster.mail.desk import recent
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.machine import selection
 from raftcluster.mail.greylist.machine.settings import Settings
@@ -71,6 +72,7 @@ ON_STREAMS = {
     "stream kind status": "is not asked: its hello does not list the kind in `streams`",
     "stream field form": "refuses the question, and changes nothing; the empty host waits",
     "stream kind quarantine": "is not asked: its hello does not list the kind in `streams`",
+    "stream kind desk": "is not asked: its hello does not list the kind in `streams`",
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""
@@ -117,7 +119,7 @@ def names() -> dict[str, str]:
     for message, fields in messages._KNOWN.items():
         required = messages._REQUIRED[message]
         found[f"message {message}"] = " ".join(f if f in required else f"[{f}]" for f in sorted({*fields} - {"type"}))
-    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM))
+    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM, recent.STREAM))
     for path, source in checkout.sources("raftcluster").items():
         add(
             "stream field",

@@ -71,7 +71,7 @@ MAIL_FEATURES = {
     "report": "greylist maillog",
     "quarantine": "greylist maillog",
     "files": "",
-    "desk": "greylist quarantine",
+    "desk": "greylist maillog quarantine",
     "postfix": "files greylist policy quarantine",
 }
 """The folders of `mail`, each with those others that it may import."""

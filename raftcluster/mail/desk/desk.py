@@ -1,8 +1,9 @@
 """The help desk: find waiting and held mail, let it through, and release it.
 
 All its texts are for people who do not run the cluster. Greylist records and envelopes are replicated, so the node
-searches its own tables for the mail of all hosts. A search goes in steps that take turns with checks. Changes
-name a record, never an address: the desk acts only on mail that has arrived.
+searches its own tables for the mail of all hosts. A search goes in steps that take turns with checks. In a large
+greylist, it begins with the records that `recent` finds. Changes name a record, never an address: the desk acts
+only on mail that has arrived.
 """
 
 from __future__ import annotations
@@ -11,28 +12,27 @@ import inspect
 import json
 import logging
 import re
-import threading
 import time
-from collections.abc import Callable
+import unicodedata
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal.reading import Reading
+from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
+from raftcluster.mail.desk.recent import RecentMail, is_log_cursor
+from raftcluster.mail.desk.turns import Turns
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.idn import spellings_of
-from raftcluster.mail.greylist.machine.record import FRESH
-from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
-from raftcluster.mail.greylist.machine.selection import Selection
-from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.mail.quarantine.api import QUARANTINE_PAGE, Quarantine
 from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.results import RecipientState
-from raftcluster.mail.quarantine.search.matching import original_address
+from raftcluster.mail.quarantine.search.matching import Terms, original_address, to_terms, words_of
 from raftcluster.mail.quarantine.search.search import FoundMessage
 from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
@@ -44,13 +44,15 @@ DESK_ROWS: Final = 100
 DESK_SEARCH_SECONDS: Final = 1.0
 """One request searches for this long. The page continues the search with its next request."""
 DESK_SEARCH_SHARE: Final = 0.2
-"""All searches together may take this share of the time. The rest is for checks."""
+"""All searches of the tables together may take this share of the time. The rest is for checks."""
+DESK_SMALL_RECORDS: Final = 50_000
+"""A greylist of up to this many records is scanned within a second, so a search does without the mail logs."""
 
 
 log = logging.getLogger("raftcluster.web")
 
 _TERM_CHARACTERS: Final = 320
-_EXTENSION: Final = re.compile(r"(?<=[^+@])\+[^@]*(?=@)")
+_EXTENSION: Final = re.compile(r"(?<=[^+@\s])\+[^@\s]*(?=@)")
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
 _WORDS: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
@@ -78,6 +80,8 @@ class _Part(NamedTuple):
     """The share of the search that is done, from 0 to 1."""
     unread: int = 0
     """This many held mails may fit, but this host cannot read their headers."""
+    without_log: Sequence[str] = ()
+    """The mail logs of these members could not be searched, so only the scan of the table finds their recent mail."""
 
 
 class Desk:
@@ -87,15 +91,16 @@ class Desk:
     calls `answer`.
     """
 
-    def __init__(self, greylist: Greylist, quarantine: Quarantine, status: Callable[[], NodeStatus]) -> None:
+    def __init__(
+        self, greylist: Greylist, quarantine: Quarantine, status: Callable[[], NodeStatus], recent: RecentMail
+    ) -> None:
         self._greylist = greylist
         self._waiting_mail = WaitingMail(greylist)
         self._quarantine = quarantine
         self._status = status
         self._running = 0
-        self._turn = threading.Lock()
-        self._rest_until = 0.0
-        """No step of a search begins before this monotonic time, so that searches keep to their share."""
+        self._recent = recent
+        self._turns = Turns(DESK_SEARCH_SHARE, time.monotonic)
         self.calls: dict[str, Callable[..., Row]] = {
             "session": lambda author: {"cluster": status()["cluster"], "name": author},
             "waiting": self._waiting,
@@ -130,42 +135,56 @@ class Desk:
             self._running -= 1
 
     def _search(self, step: Callable[[str], _Part], after: str) -> Row:
-        """Return some `mails`, the `after` for the `next` call, the `progress`, the number `unread` and a `warning`."""
+        """Make steps until the time of one request is over or there are enough rows, and return the answer."""
         mails = list[Row]()
         unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS
         while True:
-            part = self._in_turn(step, after)
+            with self._turns.take():
+                part = step(after)
             mails += part.rows
             unread += part.unread
             after = part.next
+            if not after:
+                self._turns.skip_rest()
             if not after or len(mails) >= DESK_ROWS or time.monotonic() >= end:
-                break
-        warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
-        return {"mails": mails, "next": after, "progress": part.progress, "unread": unread, "warning": warning}
+                return self._to_answer(_Part(mails, after, part.progress, unread))
 
-    def _in_turn(self, step: Callable[[str], _Part], after: str) -> _Part:
-        """Make one step of a search, when the rest that the step before has earned is over."""
-        with self._turn:
-            time.sleep(max(0.0, self._rest_until - time.monotonic()))
-            begun = time.monotonic()
-            part = step(after)
-            ended = time.monotonic()
-            rest = (ended - begun) * (1 / DESK_SEARCH_SHARE - 1)
-            self._rest_until = ended + (min(rest, DESK_SEARCH_SECONDS) if part.next else 0)
-            return part
+    def _to_answer(self, part: _Part) -> Row:
+        """Return some `mails`, the `after` for the `next` call, the `progress`, and what was not searched."""
+        warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
+        return {
+            "mails": part.rows,
+            "next": part.next,
+            "progress": part.progress,
+            "unread": part.unread,
+            "without_log": list(part.without_log),
+            "warning": warning,
+        }
 
     # --- Waiting mail
 
     def _waiting(self, author: str, address: str, after: str = "") -> Row:
-        return self._search(partial(self._waiting_part, _Search(_typed_address(address))), after)
-
-    def _waiting_part(self, search: _Search, after: str) -> _Part:
-        settings = self._greylist.settings()
-        if settings.privacy:
+        """Search the mail that waits or has lately waited. A record may come more than once, with the same `key`."""
+        text = _typed_address(address)
+        if _is_too_short(text):
+            raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
+        if self._greylist.settings().privacy:
             raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {ASK_ADMINISTRATOR}")
+        search = AddressSearch(text)
+        begins_in_logs = not after and self._greylist.stats()["records"] > DESK_SMALL_RECORDS
+        if begins_in_logs or is_log_cursor(after):
+            page = self._recent.page(search, after)
+            rows = self._waiting_rows(page.records)
+            return self._to_answer(_Part(rows, page.next, progress=0.0, without_log=page.without_log))
+        return self._search(partial(self._waiting_part, search), after)
+
+    def _waiting_rows(self, records: Iterable[tuple[bytes, bytes]]) -> list[Row]:
+        return [row for key, packed in records if (row := self._waiting_mail.row(key, packed))]
+
+    def _waiting_part(self, search: AddressSearch, after: str) -> _Part:
         page = self._greylist.records.page(after=after, selection=search)
-        rows = [row for key, packed in page["rows"] if (row := self._waiting_mail.row(key, packed))]
+        rows = self._waiting_rows(page["rows"])
         # The keys are hashes, so the first two bytes of one tell how far the scan has come.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
 
@@ -175,11 +194,12 @@ class Desk:
         """Search the held mail, newest first. Without an address and a subject, all of it is found."""
         if len(subject) > _TERM_CHARACTERS:
             raise Declined("Type only a few words of the subject.")
-        address = _typed_address(address) if address.strip() else ""
-        return self._search(partial(self._held_part, address, subject.strip()), after)
+        terms = to_terms("", "", _typed_address(address), subject.strip(), since=0, before=None, exact=False)
+        return self._search(partial(self._held_part, terms._replace(by_words=True)), after)
 
-    def _held_part(self, address: str, subject: str, after: str) -> _Part:
-        page = self._quarantine.search(after, address=address, subject=subject)
+    def _held_part(self, terms: Terms, after: str) -> _Part:
+        # The search by words is no part of the public API.
+        page = self._quarantine._search(terms, after, QUARANTINE_PAGE, "local")  # noqa: SLF001
         rows = list[Row]()
         for message in page.messages:
             with suppress(UnknownMessage):
@@ -210,41 +230,20 @@ class Desk:
 
 
 def _typed_address(text: str) -> str:
-    """Return what is searched for: the typed address without a name before it, and without its extension."""
+    """Return what is searched for: the typed words or address, without a name before it and without its extension."""
     text = text.strip()
     if text.endswith(">") and "@" in text:
-        text = text.rpartition("<")[2].removesuffix(">").strip()
-    if not 3 <= len(text) <= _TERM_CHARACTERS:
-        raise Declined("Type an address, or at least three characters of one.")
+        text = text.rpartition("<")[2].removesuffix(">").strip() or text
+    if len(text) > _TERM_CHARACTERS:
+        raise Declined("Type only an address, or a few words of a name.")
     # In an address that SRS or a mailing service has made, a plus sign may be a part of its code.
     return text if "=" in text else _EXTENSION.sub("", text)
 
 
-class _Search(Selection):
-    """The addresses that contain a text, in any case, with any extension and in either spelling of a domain."""
-
-    def __init__(self, text: str) -> None:
-        # Records have a sender in normal form, without its numbers and tags.
-        parts = {_folded(form) for each in spellings_of(text) for form in (to_bytes(each), normal_sender(each)) if form}
-        self._pattern = re.compile("|".join(re.escape(part).replace("@", r"(?:\+[^@]*)?@", 1) for part in parts))
-        self.hint = self._pattern.pattern.encode("utf-8", "surrogatepass")
-
-    def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return the rows that have the text, and those with other signs than ASCII, whose case needs decoding."""
-        search = re.compile(self.hint).search
-        start = FRESH.size
-        return [(key, row) for key, row in rows if search(row.lower(), start) or not row[start:].isascii()]
-
-    def is_in(self, address: bytes) -> bool:
-        return self._pattern.search(_folded(address)) is not None
-
-    def matches(self, key: bytes, packed: bytes) -> bool:
-        triplet = triplet_of(packed) if self.is_in(packed) else None
-        return triplet is not None and (self.is_in(triplet.sender) or self.is_in(triplet.recipient))
-
-
-def _folded(address: bytes) -> str:
-    return address.decode("utf-8", "backslashreplace").casefold()
+def _is_too_short(text: str) -> bool:
+    """Say whether nearly every address has this text. In Chinese, Japanese and Korean, one character can be a name."""
+    characters = "".join(words_of(text))
+    return len(characters) < 3 and "W" not in map(unicodedata.east_asian_width, characters)
 
 
 def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:

@@ -6,9 +6,12 @@ from collections.abc import Mapping
 from functools import partial
 from importlib.resources import files
 
-from raftcluster.extension import Extension, NodeContext, PagePart, Route
-from raftcluster.mail.desk.desk import Desk
+from raftcluster.extension import Extension, NodeContext, PagePart, Route, StreamService
+from raftcluster.mail.desk.desk import DESK_REQUESTS, Desk
+from raftcluster.mail.desk.log_search import LogSearch
+from raftcluster.mail.desk.recent import STREAM, RecentMail
 from raftcluster.mail.greylist.extension import GreylistExtension
+from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
 
@@ -17,12 +20,17 @@ class DeskExtension(Extension):
 
     name = "desk"
 
-    def __init__(self, greylist: GreylistExtension, quarantine: QuarantineExtension) -> None:
+    def __init__(self, greylist: GreylistExtension, quarantine: QuarantineExtension, maillog: MailLogExtension) -> None:
+        self._maillog = maillog
         self._greylist = greylist
         self._quarantine = quarantine
 
     def open(self, context: NodeContext) -> None:
         self._node = context.node
+        self._recent = RecentMail(context, LogSearch(self._maillog.maillog, self._greylist.greylist))
+
+    def streams(self) -> Mapping[str, StreamService]:
+        return {STREAM: StreamService(self._recent.serve, DESK_REQUESTS)}
 
     def page_part(self) -> PagePart:
         folder = files("raftcluster.mail.desk") / "web"
@@ -33,7 +41,7 @@ class DeskExtension(Extension):
         )
 
     def routes(self) -> Mapping[str, Route]:
-        desk = Desk(self._greylist.greylist, self._quarantine.quarantine, self._node.status)
+        desk = Desk(self._greylist.greylist, self._quarantine.quarantine, self._node.status, self._recent)
         return {
             f"/desk/{name}": Route("application/json", partial(desk.answer, name), scopes=("desk",), method="POST")
             for name in desk.calls

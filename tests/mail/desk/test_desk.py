@@ -21,6 +21,7 @@ from raftcluster.cli.main import main
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk import desk
 from raftcluster.mail.desk import waiting as waiting_mail
+from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.greylist import records_api
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
@@ -190,6 +191,28 @@ def test_held_mail_is_found_by_what_its_recipient_sees(web: WebClient, lmtp: int
     assert row in web.desk("held")["mails"]
 
 
+def test_the_desk_finds_words_in_any_order_and_the_api_only_phrases(web: WebClient, lmtp: int) -> None:
+    hold(
+        lmtp,
+        "jm@far.example",
+        ["ute@example.org", "wim@example.org"],
+        "Rechnung für März 4711",
+        shown='"Müller, Jörg" <jm@far.example>',
+    )
+    hold(lmtp, "ty@far.example", ["ute@example.org"], "Rechnung 4712", shown="山田 太郎 <ty@far.example>")
+    for typed in ("Jörg Müller", "jörg, MÜLLER"):
+        assert [each["sender"] for each in found(web, "held", typed)] == ["jm@far.example"] * 2
+    for typed in ("山田", "太郎\u3000山田"):
+        assert [each["sender"] for each in found(web, "held", typed)] == ["ty@far.example"]
+    assert [each["recipient"] for each in found(web, "held", "wim@ Müller")] == ["wim@example.org"]
+    assert found(web, "held", "Jörg 山田") == []
+    assert len(web.desk("held", subject="4711 Rechnung")["mails"]) == 2
+    quarantine = web.control.quarantine
+    assert quarantine.search(subject="Rechnung 4711")["messages"] == []
+    assert quarantine.search(sender="Jörg Müller")["messages"] == []
+    assert len(quarantine.search(subject="März 4711")["messages"]) == 1
+
+
 def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebClient, lmtp: int) -> None:
     hold(lmtp, "uli+caf_=uli=example.org@webmail.example", ["uli@example.org"], "", shown="Club <news@club.example>")
     hold(lmtp, "", ["uli@example.org"], "Undelivered", shown="MAILER-DAEMON@relay.example")
@@ -305,5 +328,5 @@ TEXTS = st.lists(st.sampled_from(["a", "SS", "ß", "Ü", "ü", "+x", "@", ".", "
 def test_the_look_at_a_rows_bytes_loses_no_mail_that_the_search_finds(before, text, after, spelling, nodes):
     packed = Triplet(b"192.0.2.0/24", b"", (before + text + after).encode(errors="surrogateescape")).pack()
     rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),) * nodes, packed).pack())]
-    search = desk._Search(spelling(text))
+    search = AddressSearch(spelling(text))
     assert not search.matches(b"key", packed) or search.candidates(rows) == rows

@@ -123,14 +123,21 @@ function heldRow(mail) {
 }
 
 function waitingRow(mail) {
-  return row("waiting", mail, {
-    addresses: [
-      ["Envelope", envelopeSender(mail)],
-      ["To", mail.recipient],
-    ],
-    facts: [html("small", {}, `${count(mail.attempts, "attempt")} from ${mail.network}`)],
-    request: ["let-through", { key: mail.key }],
-  });
+  const addresses = [
+    ["Envelope", envelopeSender(mail)],
+    ["To", mail.recipient],
+  ];
+  const attempts = `${count(mail.attempts, "attempt")} from ${mail.network}`;
+  if (mail.passed) {
+    const passed = { ...mail, time: mail.passed, state: "Waited, and has passed", is_done: true };
+    const facts = [
+      html("small", {}, `Passed after ${attempts}`),
+      html("small", {}, "If it has not arrived, it may be held or in a Junk folder."),
+    ];
+    return row("waiting", passed, { addresses, facts });
+  }
+  const facts = [html("small", {}, `Waiting after ${attempts}`)];
+  return row("waiting", mail, { addresses, facts, request: ["let-through", { key: mail.key }] });
 }
 
 // --- acting on many
@@ -191,12 +198,37 @@ function summary(terms, shown, isComplete) {
   return isEverything ? "No mail is held." : "None found.";
 }
 
-// The node answers in parts. Of the rows about one mail the latest counts.
-// A row without addresses says that the mail has passed.
-async function find(list, terms, signal, state = { found: new Map(), after: "", unread: 0 }) {
+const lastEvent = (mail) => mail.passed || mail.time;
+
+// Of the rows about one mail the latest counts. One that comes again is ignored, so that a click's outcome stays.
+// A row without addresses says that the mail has passed from another network.
+function merge({ found, passes }, mail) {
+  const known = found.get(mail.mail);
+  if (!mail.recipient) passes.set(mail.mail, Math.max(mail.time, passes.get(mail.mail) ?? 0));
+  else if (!known || lastEvent(mail) > lastEvent(known)) found.set(mail.mail, mail);
+  const latest = found.get(mail.mail);
+  const passed = passes.get(mail.mail);
+  if (latest && !latest.passed && passed >= latest.time) found.set(mail.mail, { ...latest, passed, element: null });
+}
+
+// Returns the sentences that say what a search has left out so far.
+function gaps(list, state) {
+  if (list === "held") return state.after ? ["Older held mail is not searched yet."] : [];
+  const sentences = state.hasSubject ? ["The subject was not searched here: it is not known while a mail waits."] : [];
+  if (!state.after) return sentences;
+  sentences.push("Recent mail comes first. The rest is not all searched yet, so a mail may still be missing.");
+  if (state.withoutLog.length) sentences.push(`That includes recent mail at ${state.withoutLog.join(", ")}.`);
+  return sentences;
+}
+
+function newState(hasSubject) {
+  return { found: new Map(), passes: new Map(), after: "", unread: 0, withoutLog: [], hasSubject };
+}
+
+// The node answers in parts. `state` has what they have brought so far.
+async function find(list, terms, signal, state) {
   const id = `${list}-mails`;
-  const { found } = state;
-  const mails = () => [...found.values()].filter((each) => each.recipient).sort((a, b) => b.time - a.time);
+  const mails = () => [...state.found.values()].sort((a, b) => lastEvent(b) - lastEvent(a));
   const note = (level, text) => show(`${id}-note`, html("span", { class: level }, text));
   const progress = byId(`${list}-progress`);
   const enough = mails().length + ROWS;
@@ -207,9 +239,11 @@ async function find(list, terms, signal, state = { found: new Map(), after: "", 
     let part;
     do {
       part = await call(list, { ...terms, after: state.after }, signal);
-      for (const each of part.mails) if (!(found.get(each.mail)?.time > each.time)) found.set(each.mail, each);
+      for (const each of part.mails) merge(state, each);
       state.after = part.next;
       state.unread += part.unread;
+      state.withoutLog.push(...(part.without_log ?? [])); // A node of an older release does not say.
+      show(`${list}-gaps`, gaps(list, state).join(" "));
       place(
         byId(id),
         mails().map((each) => (each.element ??= LISTS[list].makeRow(each))),
@@ -237,6 +271,7 @@ function reset() {
   for (const list of Object.keys(LISTS)) {
     show(`${list}-mails`);
     show(`${list}-outcome`);
+    show(`${list}-gaps`);
     showSelection(list);
     byId(`${list}-mails-more`).onclick = null;
     byId(`${list}-progress`).hidden = true;
@@ -248,8 +283,10 @@ function reset() {
 function startSearch() {
   reset();
   const address = byId("address").value.trim();
-  find("held", { address, subject: byId("subject").value.trim() }, search.signal);
-  if (address) find("waiting", { address }, search.signal);
+  const subject = byId("subject").value.trim();
+  find("held", { address, subject }, search.signal, newState(subject !== ""));
+  if (address) find("waiting", { address }, search.signal, newState(subject !== ""));
+  byId("waiting-unsearched").hidden = address !== "";
 }
 
 function openDesk({ cluster, name }, refused) {

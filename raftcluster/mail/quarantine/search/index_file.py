@@ -28,10 +28,10 @@ _SCHEMA: Final = f"""
     COMMIT;
 """
 _CONDITIONS: Final = {
-    "sender": "(instr(senders, :sender) OR NOT is_read)",
-    "recipient": "instr(recipients, :recipient)",
-    "address": "(instr(senders, :address) OR instr(recipients, :address) OR NOT is_read)",
-    "subject": "(instr(subject, :subject) OR NOT is_read)",
+    "sender": "(instr(senders, :{text}) OR NOT is_read)",
+    "recipient": "instr(recipients, :{text})",
+    "address": "(instr(senders, :{text}) OR instr(recipients, :{text}) OR NOT is_read)",
+    "subject": "(instr(subject, :{text}) OR NOT is_read)",
 }
 """The condition for each term of a search. A message whose header was not read may fit any sender and any subject."""
 
@@ -85,9 +85,13 @@ class IndexFile:
 
     def fitting(self, terms: Terms, start: bytes, stop: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` ids from `start` to before `stop` whose messages may fit, the last one first."""
-        texts = {name: fold(getattr(terms, name)).encode() for name in _CONDITIONS if getattr(terms, name)}
-        conditions = ["id >= :start", "id < :stop", *(_CONDITIONS[name] for name in texts)]
-        conditions += ["captured >= :since", "captured < :before"]
+        texts: dict[str, bytes] = {}
+        conditions = ["id >= :start", "id < :stop", "captured >= :since", "captured < :before"]
+        for name, condition in _CONDITIONS.items():
+            for part in terms.parts(getattr(terms, name)):
+                parameter = f"text{len(texts)}"
+                texts[parameter] = fold(part).encode()
+                conditions.append(condition.format(text=parameter))
         return self._ids(
             f"SELECT id FROM entries WHERE {' AND '.join(conditions)} ORDER BY id DESC LIMIT :limit",
             {**texts, "start": start, "stop": stop, "since": terms.since, "before": terms.before, "limit": limit},

@@ -18,6 +18,7 @@ _BATV: Final = re.compile(r"^(?:ms)?prvs1?=[^=@]+=", re.IGNORECASE)
 """The sender's own server has put a signature before the address."""
 _EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
 _AROUND_ADDRESS: Final = re.compile(r'[\s<>,;:"()]+')
+_AROUND_WORD: Final = ',;"<>()„“”«»、'
 _INVISIBLE: Final = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufe0f\ufeff]")
 """Nobody who reads a text sees these characters, so nobody types them into a search."""
 
@@ -32,6 +33,17 @@ class Terms(NamedTuple):
     since: float = 0.0
     before: float = math.inf
     exact: bool = False
+    by_words: bool = False
+    """Whether the words of a term may stand anywhere, in any order.
+
+    Only the help desk searches so. Programs discard and release what `Quarantine.search` finds, so it takes phrases.
+    """
+
+    def parts(self, term: str) -> list[str]:
+        """Return the texts that must all be found for one of the terms. An empty term has none."""
+        if self.by_words:
+            return words_of(term)
+        return [term] if term else []
 
     def is_in_time(self, captured: int) -> bool:
         """Say whether a message that was captured at this time can be found."""
@@ -40,18 +52,19 @@ class Terms(NamedTuple):
     def found_recipients(self, envelope: Envelope, from_header: str, subject: str) -> list[int]:
         """Return the numbers of the recipients for whom a message is found. There are none if it is not found."""
         senders = sender_spellings(envelope, from_header) if self.sender or self.address else []
-        if not self._is_among(self.sender, senders) or (self.subject and fold(self.subject) not in fold(subject)):
+        if not all(self._is_among(part, senders) for part in self.parts(self.sender)):
             return []
-        wanted = [self.recipient, "" if self._is_among(self.address, senders) else self.address]
+        if not all(fold(part) in fold(subject) for part in self.parts(self.subject)):
+            return []
+        wanted = self.parts(self.recipient)
+        wanted += [part for part in self.parts(self.address) if not self._is_among(part, senders)]
         return [
             number
             for number, recipient in enumerate(envelope.recipients, 1)
-            if all(self._is_among(term, recipient_spellings(recipient)) for term in wanted if term)
+            if all(self._is_among(term, recipient_spellings(recipient)) for term in wanted)
         ]
 
     def _is_among(self, term: str, spellings: Iterable[str]) -> bool:
-        if not term:
-            return True
         if self.exact:  # `fold` would take faß.example for fass.example, which is another domain.
             return _lower(term) in map(_lower, spellings)
         folded = fold(term)
@@ -71,6 +84,12 @@ def to_terms(
         if type(seconds) not in (int, float) or math.isnan(seconds):
             raise invalid(name, seconds, "give the time in seconds since the epoch")
     return Terms(sender, recipient, address, subject, since * 1000.0, end * 1000.0, bool(exact))
+
+
+def words_of(text: str) -> list[str]:
+    """Return the words of a search without the punctuation around them, so that `Lee, Ann` also finds `Ann Lee`."""
+    words = [word.strip(_AROUND_WORD) for word in text.split()]
+    return [word for word in words if fold(word)] or text.split()
 
 
 def fold(text: str) -> str:

@@ -137,7 +137,7 @@ class Search:
         content = message.content
         envelope = message.envelope
         terms = self._terms
-        for_recipient = Terms(recipient=terms.recipient, exact=terms.exact)
+        for_recipient = terms._replace(sender="", address="", subject="")
         if not for_recipient.found_recipients(envelope, "", ""):  # The header need not be read then.
             return
         beginning = read_beginning(self._open, content)

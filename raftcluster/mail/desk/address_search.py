@@ -1,0 +1,105 @@
+"""Decides whether the sender and the recipient of a greylisted mail have the words that somebody has typed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from raftcluster.mail.greylist.idn import spellings_of
+from raftcluster.mail.greylist.machine.record import FRESH
+from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
+from raftcluster.mail.greylist.machine.selection import Selection
+from raftcluster.mail.quarantine.search.matching import words_of
+
+_SAMPLE_BYTES: Final = 16_384
+"""This much of a block of the mail log shows which part of a search is the rarest."""
+_VERBATIM: Final = re.compile(rb"[0-9a-z._-]+")
+"""These characters of an address are the same in its record and in a line of the mail log."""
+_LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?:\\.[^"\\]*+)*+)')
+
+
+class AddressSearch(Selection):
+    """Selects the records that have each word of a text in their sender or their recipient.
+
+    A word is found in any case, with any extension, and in either spelling of a domain.
+    """
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        # The longest word is likely to be the rarest, so it is tried first.
+        self._words = [_Word(word) for word in sorted(words_of(text) or [text], key=len, reverse=True)]
+        self.hint = self._words[0].hint.pattern
+
+    def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Return the rows that have all words, and those that are not in ASCII, whose case needs decoding."""
+        start = FRESH.size
+        for word in self._words:
+            search = word.hint.search
+            rows = [(key, row) for key, row in rows if search(row.lower(), start) or not row[start:].isascii()]
+        return rows
+
+    def matches(self, key: bytes, packed: bytes) -> bool:
+        triplet = triplet_of(packed)
+        if triplet is None:
+            return False
+        return all(word.is_in(triplet.sender) or word.is_in(triplet.recipient) for word in self._words)
+
+    def candidate_lines(self, block: bytes) -> Iterator[tuple[int, bytes]]:
+        """Yield the lines in a block of the mail log that may match, each with its offset, the last one first."""
+        lowered = block.lower()
+        sample = lowered[:_SAMPLE_BYTES]
+        # Nearly every line has the site's own domain, for example, so only the rarest word is looked for.
+        choices = [word.rarest_pieces(sample) for word in self._words]
+        pieces = min(choices, key=lambda choice: sum(map(sample.count, choice)))
+        spans = {span for piece in pieces for span in _lines_with(piece, lowered)}
+        for begin, end in sorted(spans, reverse=True):
+            addresses = b" ".join(_LOGGED_ADDRESS.findall(lowered, begin, end))
+            if all(word.may_be_in(addresses) for word in self._words):
+                yield begin, block[begin:end]
+
+
+class _Word:
+    """One word of a search, in all the forms that it can have in an address."""
+
+    def __init__(self, word: str) -> None:
+        forms = set[str]()
+        for spelling in spellings_of(word):
+            forms.add(_folded(to_bytes(spelling)))
+            if normal := normal_sender(spelling):  # Records have a sender without its numbers and tags.
+                forms.add(_folded(normal))
+        pattern = "|".join(re.escape(form).replace("@", r"(?:\+[^@]*)?@", 1) for form in forms)
+        self._pattern = re.compile(pattern)
+        self.hint = re.compile(pattern.encode())
+        self._pieces = [_logged_pieces(form) for form in forms]
+
+    def is_in(self, address: bytes) -> bool:
+        return self._pattern.search(_folded(address)) is not None
+
+    def may_be_in(self, logged: bytes) -> bool:
+        """Say whether this text of the mail log, in lower case, has all pieces of one of the word's forms."""
+        return any(all(map(logged.count, pieces)) for pieces in self._pieces)
+
+    def rarest_pieces(self, sample: bytes) -> set[bytes]:
+        """Return the piece of each form that is rarest in `sample`. A line that has the word has one of them."""
+        return {min(pieces, key=sample.count) for pieces in self._pieces}
+
+
+def _logged_pieces(form: str) -> list[bytes]:
+    """Return what a line of the mail log contains if an address in it has this form of a word, the longest first."""
+    pieces = _VERBATIM.findall(form.encode())
+    if not form.isascii():
+        pieces.append(b"\\u")  # JSON escapes such characters.
+    return sorted(pieces, key=len, reverse=True) or [b"@"]
+
+
+def _lines_with(piece: bytes, block: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the beginning and the end of each line that contains `piece`."""
+    end = 0
+    while (found := block.find(piece, end)) >= 0:
+        end = block.index(b"\n", found)
+        yield block.rfind(b"\n", 0, found) + 1, end
+
+
+def _folded(address: bytes) -> str:
+    return address.decode("utf-8", "backslashreplace").casefold()

@@ -1,0 +1,48 @@
+"""Reads a node's mail log from its newest entry to its oldest, in blocks that can be searched without parsing them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from raftcluster.mail.maillog.files import MAILLOG_LINE_BYTES, files
+
+_BLOCK_BYTES: Final = 4 * MAILLOG_LINE_BYTES
+
+
+class Position(NamedTuple):
+    """A place between two lines. It stays valid while the log grows and old files are deleted."""
+
+    file: int
+    """The number of the file's first entry."""
+    offset: int
+
+
+END: Final = Position(2**63 - 1, 0)
+"""This position is behind every entry."""
+
+
+def blocks_before(folder: Path, stop: Position) -> Iterator[tuple[Position, bytes]]:
+    """Yield blocks of whole lines before `stop`, each with its beginning, the newest block first. Raises `OSError`."""
+    for first, path in reversed(files(folder)):
+        if first > stop.file:
+            continue
+        with suppress(FileNotFoundError), path.open("rb") as file:  # The writer deletes old files at any time.
+            end = file.seek(0, os.SEEK_END)
+            if first == stop.file:
+                end = min(end, stop.offset)
+            while end > 0:
+                end, block = _block_before(file, end)
+                yield Position(first, end), block
+
+
+def _block_before(file: BinaryIO, end: int) -> tuple[int, bytes]:
+    """Return the offset and the bytes of the last whole lines before `end`."""
+    begin = max(0, end - _BLOCK_BYTES)
+    block = os.pread(file.fileno(), end - begin, begin)
+    # The first line may be cut, so it is left to the next block. One that is too long for a line is damage.
+    cut = block.find(b"\n", 0, MAILLOG_LINE_BYTES) + 1 if begin else 0
+    return begin + cut, block[cut : block.rfind(b"\n") + 1]
