@@ -22,12 +22,13 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.aged import try_checkpoint
-from benchmarks.disk import template
+from benchmarks.disk import desk, template
 from benchmarks.disk.arrivals import Arrivals
 from benchmarks.disk.merge import measure_merge
 from benchmarks.disk.meter import Meter
 from benchmarks.disk.population import Population
 from benchmarks.disk.rented_host import Limits, RentedHost
+from benchmarks.large_site.hosts import Host
 from benchmarks.large_site.scenarios import BACKUP, LIST, Site
 from benchmarks.peers.client import wait_for_port
 from tests.support.helpers import eventually
@@ -69,6 +70,7 @@ def _options() -> argparse.Namespace:
     )
     add("--unnamed-renewals", action="store_true", help="known triplets come without a host name, so without aliases")
     add("--then", nargs="+", default=[], choices=("crash", *JOBS, "join"), help="measure these afterwards")
+    add("--desk", action="store_true", help="fill the mail logs, and search at the help desk as the load begins")
     add("--merge", action="store_true", help="start no node, and measure a whole merge for later calculations")
     add("--seed", type=int, default=1, help="of the load (default: %(default)s)")
     options = parser.parse_args()
@@ -204,6 +206,9 @@ def _measure(options: argparse.Namespace, stack: ExitStack) -> None:
         return
     newcomers = [rent(folder / "newcomer")] if "join" in options.then else []
     _form_cluster(hosts, source)
+    if options.desk:
+        desk.write_logs(hosts, population)
+        hosts[0].serve_options = Host.serve_options
     due_rows = _start_aged(hosts, population, limits, options)
 
     if options.seconds != 0:
@@ -211,6 +216,8 @@ def _measure(options: argparse.Namespace, stack: ExitStack) -> None:
         load = Arrivals(ports, population, options.rate, options.seed, has_unnamed_renewals=options.unnamed_renewals)
         meter = Meter(hosts, load.answers, due_rows)
         load.start()
+        if options.desk:
+            desk.search(hosts, population, is_cold=options.cold)
         _watch(meter, options.seconds, options.interval)
         load.end()
         for host in hosts:

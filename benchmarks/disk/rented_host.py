@@ -60,7 +60,7 @@ def _own_cgroup(controller: str) -> Path:
 class RentedHost(Host):
     """A host whose data directory is a file system on a loop device. `stack` removes all that it has made."""
 
-    serve_options = ()
+    serve_options: tuple[str, ...] = ()
 
     def __init__(self, path: Path, python: Path | None, limits: Limits, stack: ExitStack) -> None:
         super().__init__(path, python)

@@ -96,7 +96,7 @@ class Host:
         parts = [web.desk("waiting", address=address)]
         while parts[-1]["next"]:
             parts.append(web.desk("waiting", address=address, after=parts[-1]["next"]))
-        return sum(len(part["mails"]) for part in parts)
+        return len({row["mail"] for part in parts for row in part["mails"]})
 
     def data_bytes(self) -> int:
         """Return the size of the file that has its tables, or 0 if there is none yet."""
