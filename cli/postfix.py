@@ -66,7 +66,10 @@ def lines(config_dir: Path | None, **given: Any) -> None:
 
     edits = edits_for(_use(given, _status(given)), config_dir)
     output.result({"lines": edits.lines}, _show_lines)
-    for refusal in edits.refusals:  # A pipe to sh swallows the comment that says the same.
+    # A pipe to sh swallows the comments that say the same.
+    for remark in edits.remarks:
+        progress(output.text(remark))
+    for refusal in edits.refusals:
         click.echo(output.text(f"error: {refusal}"), err=True)
     if edits.refusals:
         click.get_current_context().exit(edits.refusals[0].exit_code)

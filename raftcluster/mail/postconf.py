@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import string
 import subprocess
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, Literal
 
@@ -102,7 +104,11 @@ class Configuration:
         return tuple(int(each) for each in re.findall(r"[0-9]+", self.value("mail_version"))[:2])
 
     def value(self, name: str, service: MasterService | None = None) -> str:
-        """Return a parameter's expanded value, as `service` sees it if one is given. An unknown one is empty."""
+        """Return a parameter's expanded value, as `service` sees it if one is given. An unknown one is empty.
+
+        It has single spaces for all white space, and `$` for `$$`. So a table in it must never be written back: take
+        that from `as_written` or `items_to_copy`.
+        """
         if service is not None and name in service.overrides:
             return service.overrides[name]
         if service is not None and service.overrides and any("/" in each for each in self.sources(name, service)):
@@ -130,6 +136,7 @@ class Configuration:
 
     def expand(self, text: str, service: MasterService | None = None) -> str:
         """Return a text with each `$name` and each condition replaced, as `service` would do it."""
+        text = _with_single_spaces(text)  # Results are compared with those of `postconf`.
         if not _CONDITION.search(text):
             return _REFERENCE.sub(lambda found: self.value(referenced_name(found[0]), service), text)
         used = {each for name in _names_in(text) for each in self.sources(name, service) if "/" in each}
@@ -166,12 +173,39 @@ class Configuration:
                 yield f"{service.key}/{name}", value
 
     def as_written(self, setting: str) -> str:
-        """Return the value of one of `settings` with its `$name`s left in. The first call runs `postconf` again."""
+        """Return the value of one of `settings` with its `$name`s and its white space left in.
+
+        The first call runs `postconf` again.
+        """
         return self._written.get(setting, "")
+
+    def items_to_copy(self, name: str, service: MasterService | None = None) -> list[str]:
+        """Return the items of a list, each in a form that means the same in another setting.
+
+        Raises `Refusal` if an item has no such form.
+        """
+        setting = self.setting(name, service)
+        items = []
+        for written in split_list(self.as_written(setting)):
+            expanded = split_list(self.expand(written, service))
+            if not re.search("[ $]", "".join(expanded)):
+                items += expanded
+            elif variable := referenced_name(written):
+                items += self.items_to_copy(variable, service)
+            elif len(expanded) == 1:
+                items.append(written)
+            else:
+                problem = f"the tables in `{written}` of {setting} cannot be copied one by one"
+                raise Refusal(problem, subject=setting, remedy="list them there without the condition")
+        return items
 
     @cached_property
     def _written(self) -> dict[str, str]:
         written = to_parameters(postconf(directory=self._directory) + postconf("-P", directory=self._directory))
+        # `postconf` prints all white space as single spaces, which changes the meaning of a pattern.
+        for setting, text in _settings_in_files(self.directory):
+            if written.get(setting) == _with_single_spaces(text):
+                written[setting] = text
         # Such a text is a default of Postfix and not the administrator's, who would hardly recognize it.
         defaults = [name for name in self.parameters if written.get(name, "").startswith("${{$compatibility_level}")]
         return written | {name: self.parameters[name] for name in defaults}
@@ -207,6 +241,40 @@ def read_configuration(directory: str | os.PathLike[str] | None = None) -> Confi
         if directory is None and "main.cf: No such file" in str(error):
             return None
         raise
+
+
+def _settings_in_files(directory: Path) -> Iterator[tuple[str, str]]:
+    """Yield the parameters of main.cf and those overrides of master.cf that stand in braces, with their exact texts."""
+    try:
+        main = os.fsdecode((directory / "main.cf").read_bytes())
+        master = os.fsdecode((directory / "master.cf").read_bytes())
+    except OSError as error:
+        raise Refusal(f"Postfix's configuration cannot be checked: {error}", subject="postconf") from None
+    for line in logical_lines(main):
+        yield _split_assignment(line)
+    for line in logical_lines(master):
+        words = split_list(line)
+        for option, argument in pairwise(words):
+            if option == "-o" and argument.startswith("{"):
+                name, text = _split_assignment(argument[1:-1])
+                yield f"{words[0]}/{words[1]}/{name}", text
+
+
+def _split_assignment(assignment: str) -> tuple[str, str]:
+    name, _, text = assignment.partition("=")
+    return name.strip(), text.strip(string.whitespace)
+
+
+def _with_single_spaces(text: str) -> str:
+    return re.sub(r"[ \t\r\n]+", " ", text)
+
+
+def logical_lines(text: str) -> list[str]:
+    """Return the lines of a file as Postfix reads them: without comments, and each with the indented ones after it."""
+    lines = [line for line in text.split("\n") if line.lstrip(string.whitespace)[:1] not in ("", "#")]
+    if not lines:
+        return []
+    return re.sub(r"\n(?=\s)", "", "\n".join(lines), flags=re.ASCII).split("\n")
 
 
 def is_missing(path: str | Path) -> bool:

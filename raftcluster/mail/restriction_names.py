@@ -8,6 +8,12 @@ from typing import Final
 
 NEWEST_POSTFIX: Final = (3, 11)
 """A later version may know further words."""
+REMOVED_IN_3_9: Final = {
+    "check_relay_domains": "reject_unauth_destination",
+    "permit_naked_ip_address": "permit_mynetworks",
+    "reject_maps_rbl": "reject_rbl_client",
+}
+"""Postfix 3.9 and later defer the mail that reaches one of these restrictions. Each is mapped to its successor."""
 
 WITH_TABLE: Final = re.compile(
     r"check_(?:(?:client|reverse_client_hostname|helo|sender|recipient)(?:_a|_mx|_ns)?|ccert|sasl|etrn)_access"

@@ -28,7 +28,7 @@ UNKNOWN = ("203.0.113.7", "erik@new.example")
 
 
 def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
-    postfix = Postfix(hosts, 1, system_log, "check_policy_service inet:127.0.0.1:10023")
+    postfix = Postfix(hosts, 1, system_log, "check_policy_service inet:127.0.0.1:10041")
     node = RaftNode(hosts, 1, tmp_path)
     environment = ["env", f"MAIL_CONFIG={postfix.configuration}"]
 
@@ -47,7 +47,7 @@ def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, t
         database = stack.enter_context(tempfile.TemporaryDirectory(prefix="postgrey-"))
         shutil.chown(database, "postgrey", "postgrey")
         Path(database, "partners").write_text("198.18.7  # a partner\n")
-        options = ["--inet=127.0.0.1:10023", f"--dbdir={database}", "--delay=1", "--auto-whitelist-clients=1"]
+        options = ["--inet=127.0.0.1:10041", f"--dbdir={database}", "--delay=1", "--auto-whitelist-clients=1"]
         options += ["--greylist-text=Come back in %s s", "--whitelist-clients=/etc/postgrey/whitelist_clients"]
         options += [f"--whitelist-clients={database}/partners"]
         postgrey = hosts.start(1, "postgrey", ["postgrey", *options], tmp_path / "postgrey.log")
@@ -55,7 +55,7 @@ def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, t
         postfix.launch()
         node.init()
         log = tmp_path / "serve.log"
-        serve = node.words("serve", "--policy", "inet:127.0.0.1:10024", "--deadline", "15s")
+        serve = node.words("serve", "--policy", "inet:127.0.0.1:9781", "--deadline", "15s")
         stack.callback(hosts.start(1, "raftcluster", serve, log).stop)
         postfix.wait()
         eventually(Path(database, "postgrey_clients.db").exists, 60, "postgrey runs")
@@ -64,10 +64,13 @@ def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, t
         eventually(lambda: send(*KNOWN) == 250, 60, "the retry passes")
         eventually(lambda: "check_policy_service" in log.read_text(), 60, "the node serves")
 
+        declined = hosts.run(1, *environment, *node.words("postfix", "lines"))
+        assert "10041, which seems to be another greylister" in declined.stderr  # Only the process shows that.
+
         said = run(*node.words("greylist", "move-in", "postgrey", database))
         print(f"# raftcluster greylist move-in postgrey {database}\n{said}")
         (line,) = re.findall(r"^smtpd_.*", said, re.MULTILINE)
-        assert "10023" not in line
+        assert "10041" not in line
         run("postconf", "-e", line)
         postfix.reload()
         postgrey.kill()

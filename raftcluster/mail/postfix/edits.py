@@ -27,6 +27,8 @@ class Edits:
         self.lines: list[str] = []
         self.refusals: list[Refusal] = []
         """These say why a feature has got no commands."""
+        self.remarks: list[str] = []
+        """The administrator has to see these comments even if the lines go straight to sh."""
 
     @property
     def main_cf(self) -> dict[str, str]:
@@ -42,11 +44,11 @@ class Edits:
     @contextmanager
     def all_or_none(self, feature: str) -> Iterator[None]:
         """If the block raises `Refusal`, put a comment with the reason in the place of its commands."""
-        before = list(self.lines), dict(self._changed)
+        before = list(self.lines), list(self.remarks), dict(self._changed)
         try:
             yield
         except Refusal as refusal:
-            self.lines, self._changed = before
+            self.lines, self.remarks, self._changed = before
             self.refusals.append(refusal)
             self.note(f"For you to do: {feature} gets no commands, because {refusal}")
 
@@ -58,6 +60,12 @@ class Edits:
         """Add a comment. Its text may come from a shared table, so it must not steer the terminal."""
         signs = (each if each.isprintable() else ascii(each)[1:-1] for each in " ".join(text.split()))
         self.lines.append(f"# {''.join(signs)}")
+
+    def remark(self, text: str) -> None:
+        """Add a comment that is also one of `remarks`, unless it is there already."""
+        if text not in self.remarks:
+            self.remarks.append(text)
+            self.note(text)
 
     def written(self, setting: str) -> str:
         """Return a setting as it will be after the commands so far, with its `$name`s left in."""

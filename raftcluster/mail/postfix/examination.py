@@ -22,6 +22,11 @@ from raftcluster.mail.postfix.table_text import IN_FILES, read_entries
 from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, to_endpoint
 
 _MARKS: Final = ("X-Spam: Yes", "X-Spam-Flag: YES")
+_DEEP_TESTS: Final = (
+    "postscreen_bare_newline_enable",
+    "postscreen_non_smtp_command_enable",
+    "postscreen_pipelining_enable",
+)
 _SEE_LOG: Final = "Look for `fatal` and `warning` in Postfix's log."
 
 
@@ -65,6 +70,9 @@ class _Examiner:
                 self._describe_greylisting(entrance, use.policy)
             if use.quarantine is not None:
                 self._describe_holding(entrance, use.quarantine)
+        if use.policy is not None:
+            self._describe_deep_tests()
+            self._describe_correspondents(use.policy)
         if use.files is not None:
             names = sorted({each.name for each in find_uses(configuration, Path(use.files))})
             self._seen.append(f"Of the files in {use.files}, Postfix names {', '.join(names) or 'none'}.")
@@ -89,13 +97,34 @@ class _Examiner:
             else:
                 self._seen.append(f"{entrance.key} asks the policy server in {last.setting}.")
             for each in before:
-                if each.argument and relaying.may_permit(each):
+                if relaying.may_accept_every_mailbox(self._configuration, each):
+                    self._unjudged.append(f"Mail that `{each}` accepts is not greylisted, and that may be all mail.")
+                elif each.argument and relaying.may_permit(each):
                     self._unjudged.append(f"Mail that `{each}` accepts is not greylisted.")
             if not self._configuration.is_on("smtpd_peername_lookup", entrance):
                 self._seen.append(
                     "With smtpd_peername_lookup = no, clients have no names. So large providers wait, too, "
                     "and list entries for names match nothing."
                 )
+        for asked in policy_services.other_services(self._configuration, entrance, policy):
+            self._unjudged.append(f"If the policy service {asked} greylists, too, senders wait twice.")
+
+    def _describe_deep_tests(self) -> None:
+        for port in paths.smtp_ports(self._configuration):
+            tests = [name for name in _DEEP_TESTS if self._configuration.is_on(name, port)]
+            if port.command == "postscreen" and tests:
+                self._seen.append(
+                    f"postscreen's deep tests ({', '.join(tests)}) send a new client away once, "
+                    "so greylisting is its second wait."
+                )
+
+    def _describe_correspondents(self, policy: str) -> None:
+        servers = paths.servers(self._configuration)
+        if not any(policy_services.reports_outgoing(self._configuration, server, policy) for server in servers):
+            self._seen.append(
+                "Postfix reports no outgoing mail to the node. So no correspondents are learned, and replies to your "
+                "users wait, unless you run `raftcluster greylist learn`."
+            )
 
     def _describe_holding(self, entrance: MasterService, quarantine: str) -> None:
         route = filter_rules.route(

@@ -92,7 +92,7 @@ def all_rules(configuration: Configuration, node: Endpoint) -> list[Rule]:
 
 def acting_rules(configuration: Configuration, service: MasterService, node: Endpoint) -> list[Rule]:
     """Return the rules that lead the mail which `service` takes to the node."""
-    return [each for each in _acting_at(configuration, service) if _is_for_node(configuration, each, node)]
+    return [each for each in rules_at(configuration, service) if _is_for_node(configuration, each, node)]
 
 
 def route(
@@ -100,7 +100,7 @@ def route(
 ) -> MailRoute:
     """Work out which filters the mail from `entrance` passes, and where it is held."""
     own = paths.content_filter(configuration, entrance)
-    by_table = [each for each in _acting_at(configuration, entrance) if not _is_for_node(configuration, each, node)]
+    by_table = [each for each in rules_at(configuration, entrance) if not _is_for_node(configuration, each, node)]
     filters = tuple(dict.fromkeys(filter(None, [own, *(each.target for each in by_table)])))
     # The administrator may know of a filter that an unreadable table calls.
     targets = filters or (("",) if marked_by == "content-filter" else ())
@@ -138,7 +138,8 @@ def applied_mappings(configuration: Configuration, services: Sequence[MasterServ
     return set[str]().union(*(paths.mappings(configuration, each) for each in services))
 
 
-def _acting_at(configuration: Configuration, service: MasterService) -> Iterator[Rule]:
+def rules_at(configuration: Configuration, service: MasterService) -> Iterator[Rule]:
+    """Yield the rules that act on the mail which `service` takes, wherever they lead."""
     if service.command == "smtpd":
         if configuration.value("smtpd_proxy_filter", service):
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService
-from raftcluster.mail.postfix import paths, policy_services, relaying
+from raftcluster.mail.postfix import paths, policy_services, port_clashes, relaying
 from raftcluster.mail.postfix.policy_services import ASK, MOVE_IN, address
 from raftcluster.mail.postfix.relaying import OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import (
@@ -23,6 +23,10 @@ from raftcluster.mail.restriction_names import is_action
 
 def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
     """Yield what keeps Postfix from asking the policy server at `policy`, or harms mail when it asks."""
+    for setting in port_clashes.settings_at(configuration, policy):
+        problem = f"This needs the policy server's address {policy} for another program, so mail stalls."
+        remedy = f"Give the node a free port with --policy, name that port in {ASK}, and restart the other program."
+        yield Finding("error", "greylisting", setting, problem, remedy)
     entrances = paths.entrances(configuration)
     for server in paths.servers(configuration):
         ways = list(policy_services.ways_to_greylist(configuration, server, policy))

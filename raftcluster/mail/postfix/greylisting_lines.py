@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import Configuration, MasterService
-from raftcluster.mail.postfix import paths, policy_services, relaying
+from raftcluster.mail.postfix import paths, policy_services, port_clashes, relaying
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.policy_services import ASK
 from raftcluster.mail.postfix.relaying import CLIENT_PERMITS, LOGINS, OWN_NETWORKS
@@ -57,7 +57,9 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
     for entrance in paths.required_entrances(configuration):
         if not any(policy_services.ways_to_greylist(configuration, entrance, policy)):
             _check_understood(configuration, entrance, policy)
-            places.setdefault(_find_place(configuration, entrance, question), []).append(entrance)
+            places.setdefault(_find_place(edits, configuration, entrance, question), []).append(entrance)
+            for asked in policy_services.other_services(configuration, entrance, policy):
+                edits.remark(f"Postfix also asks {asked}. If that greylists, take it out, or senders wait twice.")
     edits.explain("Greylisting: ask the policy server about each recipient of mail from other sites.")
     for place, entrances in places.items():
         addition = ", ".join([*place.guards, question])
@@ -65,7 +67,7 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
         if sharing := [each for each in others if _lists_with(configuration, each, place.setting)]:
             if edits.written(VARIABLE) not in ("", addition):
                 problem = f"{entrances[0].key} needs other restrictions than those in {VARIABLE}"
-                raise Refusal(problem, subject=VARIABLE, remedy=_by_hand(question))
+                raise Refusal(problem, subject=VARIABLE, remedy=_by_hand(configuration, entrances[0], question))
             edits.set(VARIABLE, addition)
             addition = f"${VARIABLE}"
         edits.insert(place.setting, place.offset, addition)
@@ -77,7 +79,10 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
 def _check_understood(configuration: Configuration, entrance: MasterService, policy: str) -> None:
     for mistake in mistakes(configuration, entrance):
         raise mistake.to_refusal()
-    for each in policy_services.other_greylisters(configuration, entrance, policy):
+    for setting in port_clashes.settings_at(configuration, policy):
+        problem = f"{setting} needs the policy server's address {policy} for another program"
+        raise Refusal(problem, subject=setting, remedy="give the node a free port with --policy")
+    for each in policy_services.other_greylisters(configuration, entrance, policy, with_doubtful=True):
         problem = f"{each.setting} asks {policy_services.address(each.argument)}, which seems to be another greylister"
         raise Refusal(problem, subject=each.setting, remedy=policy_services.MOVE_IN)
     for each in policy_services.questions(configuration, entrance):
@@ -92,41 +97,88 @@ def _check_understood(configuration: Configuration, entrance: MasterService, pol
         raise Refusal(f"{entrance.key} cannot reach {policy} from its chroot", subject=entrance.key, remedy=remedy)
 
 
-def _find_place(configuration: Configuration, entrance: MasterService, question: str) -> _Place:
-    """Prefer the recipient restrictions, so that the site's exemptions there count, and refused mail costs nothing."""
-    for name in (RECIPIENTS, RELAYING, SENDERS):
-        if name in lists_at_rcpt(configuration, entrance) and (place := _place_in(configuration, entrance, name)):
+def _find_place(edits: Edits, configuration: Configuration, entrance: MasterService, question: str) -> _Place:
+    """Return the best place, and remark on the tables of recipients that bear on it. Raises `Refusal` without one."""
+    for name, position in _candidates(configuration, entrance):
+        if place := _place_at(configuration, entrance, name, position):
+            _remark_on_tables(edits, configuration, entrance, restrictions(configuration, entrance, name)[:position])
             return place
     setting = configuration.setting(RECIPIENTS, entrance)
     problem = f"{setting} has no place that incoming mail reaches and outgoing mail does not"
     if permits := [each for each in relaying.relaying_past(configuration, entrance, []) if each not in CLIENT_PERMITS]:
         problem += f", since `{permits[0]}` may let clients relay"
-    raise Refusal(problem, subject=setting, remedy=_by_hand(question))
+    raise Refusal(problem, subject=setting, remedy=_by_hand(configuration, entrance, question))
 
 
-def _place_in(configuration: Configuration, entrance: MasterService, name: str) -> _Place | None:
-    items = restrictions(configuration, entrance, name)
-    position = relaying.ending(configuration, items)
-    before = items[:position]
-    present = {each.name for each in before}
+def _candidates(configuration: Configuration, entrance: MasterService) -> list[tuple[str, int]]:
+    """Return the lists and positions at which the question might stand, the best first.
+
+    The recipient restrictions are preferred, so that the site's exemptions there count, and refused mail costs nothing.
+    A place behind a table that may accept every mailbox is the last resort.
+    """
+    names = [name for name in (RECIPIENTS, RELAYING, SENDERS) if name in lists_at_rcpt(configuration, entrance)]
+    lists = {name: restrictions(configuration, entrance, name) for name in names}
+    certain = [(name, _earliest_ending(configuration, items)) for name, items in lists.items()]
+    doubtful = [(name, relaying.ending(configuration, items)) for name, items in lists.items()]
+    return certain + doubtful
+
+
+def _earliest_ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
+    """Return the first position at which a list may end for all mail to this site."""
+    ending = relaying.ending(configuration, items)
+    for position, restriction in enumerate(items[:ending]):
+        if relaying.may_accept_every_mailbox(configuration, restriction):
+            return position
+    return ending
+
+
+def _remark_on_tables(
+    edits: Edits, configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]
+) -> None:
+    """Name the tables of recipients of which only the administrator knows whether they list exceptions or everyone."""
+    for restriction in before:
+        if restriction.name.startswith("check_recipient_") and relaying.may_permit(restriction):
+            edits.remark(
+                f"Recipients that {restriction.table} accepts are not greylisted. "
+                f"If it accepts every mailbox, move {ASK} before it."
+            )
+    for restriction in restrictions(configuration, entrance, RECIPIENTS):
+        if restriction not in before and relaying.may_accept_every_mailbox(configuration, restriction):
+            edits.remark(
+                f"{restriction.table} may accept every mailbox, so its recipients are greylisted, too. "
+                "To exempt one, run `raftcluster greylist lists add opt-out recipient ADDRESS`."
+            )
+
+
+def _missing_permits(configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]) -> list[str]:
+    """Return the restrictions that must follow `before`, so that no outgoing mail is left in the list."""
     needed = [OWN_NETWORKS, LOGINS, *relaying.relaying_past(configuration, entrance, before)]
-    guards = [each for each in dict.fromkeys(needed) if each not in present]
-    if TRIAL in present or not set(guards) <= {*CLIENT_PERMITS}:
-        return None
+    return [permit for permit in dict.fromkeys(needed) if permit not in map(str, before)]
+
+
+def _place_at(configuration: Configuration, entrance: MasterService, name: str, position: int) -> _Place | None:
+    """Return the place for the question at this position of a list, or None if it could harm other mail there."""
+    items = restrictions(configuration, entrance, name)
+    before = items[:position]
+    guards = _missing_permits(configuration, entrance, before)
+    if TRIAL in map(str, before):
+        return None  # The list ends with warn_if_reject, which would apply to the addition.
+    if not set(guards) <= {*CLIENT_PERMITS}:
+        return None  # Clients relay by a table or a policy service, which might refuse mail if it were repeated here.
 
     setting = configuration.setting(name, entrance)
     offset = len(configuration.as_written(setting))
     if position < len(items):
         last = items[position]
         if last.span is None or last.is_trial or last.name in ("reject", "defer"):
-            return None
+            return None  # Nothing can be written directly before this restriction, or only refused mail gets here.
         setting, offset = last.setting, last.span[0]
-        if last.name != "permit":  # A permit before it could let more clients relay.
+        if last.name != "permit":
             if set(guards) - {LOGINS}:
-                return None
+                return None  # The site's own clients get here, and a permit for them could let more of them relay.
             guards = []
     if _lists_with(configuration, entrance, setting) != [name]:
-        return None
+        return None  # Another list or class shares this text.
     if _can_refuse_unlisted(configuration, entrance, name, items[position:]) and not any(
         each.name == _UNLISTED and not each.is_trial for each in before
     ):
@@ -160,8 +212,22 @@ def _lists_with(configuration: Configuration, server: MasterService, setting: st
     return [name for name in names if setting in configuration.sources(name, server)]
 
 
-def _by_hand(question: str) -> str:
-    return f"add `{question}` by hand, after all that permits your own clients and before all that accepts other mail"
+def _by_hand(configuration: Configuration, entrance: MasterService, question: str) -> str:
+    """Return the advice for a declined site. It names a list whose end incoming mail reaches, if there is one."""
+    for name in reversed(lists_at_rcpt(configuration, entrance)):
+        items = restrictions(configuration, entrance, name)
+        if _earliest_ending(configuration, items) == len(items):
+            permits = _missing_permits(configuration, entrance, items)
+            addition = ", ".join([*permits, question])
+            advice = f"add `{addition}` by hand at the end of {configuration.setting(name, entrance)}"
+            if lookups := [permit for permit in permits if permit not in CLIENT_PERMITS]:
+                advice += f", provided that `{', '.join(lookups)}` refuses no mail that you want"
+            return advice
+    permits = _missing_permits(configuration, entrance, [])
+    return (
+        f"reorder {configuration.setting(RECIPIENTS, entrance)} by hand, so that `{', '.join([*permits, question])}` "
+        "comes before all that accepts other mail"
+    )
 
 
 def _smtpd_address(configuration: Configuration, policy: str) -> str:

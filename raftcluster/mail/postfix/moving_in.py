@@ -6,7 +6,7 @@ import re
 from typing import NamedTuple
 
 from raftcluster.errors import Refusal
-from raftcluster.mail.postconf import Configuration, read_configuration
+from raftcluster.mail.postconf import Configuration, item_spans, read_configuration
 from raftcluster.mail.postfix import greylisting_lines, paths, policy_services
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.policy_services import ASK, address
@@ -37,10 +37,22 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
             greylisting_lines.add_lines(edits, configuration, policy, restriction)
             if edits.master_commands:
                 return MoveLines([], [*notes, "master.cf has to change as well: see `raftcluster postfix lines`."])
+            notes += edits.remarks
     except Refusal as error:
         return MoveLines([], [*notes, f"There is no line for main.cf: {error}"])
-    present = {name: text for name in configuration.parameters if restriction in (text := edits.written(name))}
-    return MoveLines([f"{name} = {text}" for name, text in (present | edits.main_cf).items()], notes)
+    present = [name for name in configuration.parameters if restriction in " ".join(edits.written(name).split())]
+    names = dict.fromkeys([*present, *edits.main_cf])
+    return MoveLines([f"{name} = {_without_indents(edits.written(name))}" for name in names], notes)
+
+
+def _without_indents(text: str) -> str:
+    """Return a list with single spaces between its items. White space within an item may matter, and stays."""
+    result = ""
+    position = 0
+    for start, end in item_spans(text):
+        result += re.sub(r"\s+", " ", text[position:start]) + text[start:end]
+        position = end
+    return result
 
 
 def _replace(edits: Edits, configuration: Configuration, port: str, restriction: str, notes: list[str]) -> bool:

@@ -114,10 +114,9 @@ def is_mapping(configuration: Configuration, service: MasterService) -> bool:
     return not is_proxy and not has_option(configuration, service, "no_address_mappings")
 
 
-def aliases_of_archive(configuration: Configuration) -> list[str]:
-    """Return the site's tables of virtual aliases, narrowed to the address in `always_bcc`."""
+def aliases_of_archive(configuration: Configuration, tables: Iterable[str]) -> list[str]:
+    """Return these tables of virtual aliases, narrowed to the address in `always_bcc`."""
     archive = configuration.value("always_bcc")
-    tables = split_list(configuration.value("virtual_alias_maps"))
     return [f"pipemap:{{inline:{{{archive}={archive}}},{table}}}" for table in tables]
 
 

@@ -11,16 +11,19 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
-from raftcluster.mail.postfix.relaying import ending
+from raftcluster.mail.postfix.relaying import LOGINS, ending, reachable
 from raftcluster.mail.postfix.restrictions import Restriction, all_restrictions, lists_at_rcpt, restrictions
 from raftcluster.mail.postfix.table_text import read_entries, without_braces
 from raftcluster.mail.postfix.use import Endpoint, to_endpoint
+from raftcluster.mail.postgrey_process import running_postgreys
 
 ASK: Final = "check_policy_service"
 MOVE_IN: Final = "replace it with `raftcluster greylist move-in`, or correct the address if the node had it before"
 
 _GREYLISTER: Final = re.compile(r"gr[ea]y|:(?:10023|60000|2501)$")
 """The numbers are the usual ports of postgrey and sqlgrey."""
+_DOUBTFUL_PORT: Final = 10030
+"""Some distributions give postgrey this port."""
 
 
 def address(argument: str) -> str:
@@ -97,13 +100,47 @@ def ways_to_greylist(
                 yield items[: position + 1]
 
 
-def other_greylisters(configuration: Configuration, service: MasterService, policy: str) -> list[Restriction]:
-    """Return the questions to what seems to be another greylister, by its name or its port."""
-    return [
-        each
-        for each in questions(configuration, service)
-        if _GREYLISTER.search(address(each.argument)) and not is_server(configuration, address(each.argument), policy)
-    ]
+def reports_outgoing(configuration: Configuration, service: MasterService, policy: str) -> bool:
+    """Return True if the policy server at `policy` hears of outgoing mail: by `policy_context`, or about logins."""
+    for name in lists_at_rcpt(configuration, service):
+        has_logins = configuration.is_on("smtpd_sasl_auth_enable", service)
+        for restriction in reachable(restrictions(configuration, service, name)):
+            if restriction.name == LOGINS:
+                has_logins = False
+            is_asked = restriction.name == ASK and is_server(configuration, address(restriction.argument), policy)
+            if is_asked and (has_logins or not is_greylisting(configuration, restriction, policy)):
+                return True
+    return False
+
+
+def other_services(configuration: Configuration, service: MasterService, policy: str) -> list[str]:
+    """Return the addresses of the policy services that are asked besides the policy server at `policy`."""
+    addresses = (address(question.argument) for question in questions(configuration, service))
+    return [asked for asked in addresses if not is_server(configuration, asked, policy)]
+
+
+def other_greylisters(
+    configuration: Configuration, service: MasterService, policy: str, *, with_doubtful: bool = False
+) -> list[Restriction]:
+    """Return the questions to what seems to be another greylister, by its name, its port or a running postgrey.
+
+    With `with_doubtful`, a port counts that other programs may have as well.
+    """
+    greylisters = []
+    for asked in other_services(configuration, service, policy):
+        is_doubtful = endpoint(asked).port == _DOUBTFUL_PORT
+        if _GREYLISTER.search(asked) or (with_doubtful and is_doubtful) or _is_running_postgrey(configuration, asked):
+            greylisters.append(asked)
+    return [question for question in questions(configuration, service) if address(question.argument) in greylisters]
+
+
+def _is_running_postgrey(configuration: Configuration, asked: str) -> bool:
+    for _, options in running_postgreys():
+        addresses = [f"unix:{path}" for path in options.get("unix", [])]
+        addresses += [str(endpoint(port)) for port in options.get("inet", [])]
+        if any(is_server(configuration, asked, listening) for listening in addresses):
+            return True
+    return False
 
 
 def _may_ask(configuration: Configuration, service: MasterService, table: str, policy: str) -> bool:

@@ -244,7 +244,7 @@ def _check_mappings(
             yield _finding("warning", "always_bcc", problem)
         twice = ((applied | after_port) & at_port) - {"always_bcc"}
         aliases = split_list(configuration.value("virtual_alias_maps", paths.cleanup(configuration, port)))
-        if aliases == paths.aliases_of_archive(configuration):
+        if aliases == paths.aliases_of_archive(configuration, split_list(configuration.value("virtual_alias_maps"))):
             twice.discard("virtual_alias_maps")
         if twice:
             problem = f"A release applies {', '.join(sorted(twice))} again, so a forwarded copy may be sent twice."

@@ -57,6 +57,7 @@ _PORT_IF_SET: Final = {
     "smtpd_upstream_proxy_protocol": "",
     "smtpd_tls_wrappermode": "no",
     "smtpd_tls_req_ccert": "no",
+    "smtpd_sasl_auth_enable": "no",  # smtpd ends if the site allows no mechanism without TLS.
     "smtpd_reject_unlisted_sender": "no",
 }
 
@@ -143,6 +144,11 @@ def _add_rule(edits: Edits, configuration: Configuration, route: MailRoute, targ
     edits.set(RULE, table)
     if route.returns:
         _withdraw_rule(edits, paths.cleanup(configuration, entrance))
+    if any(service.command == "smtpd" for service in route.returns):
+        edits.remark(
+            "After `postfix reload`, restart the content filter, such as amavis. "
+            "Marked mail is not held while it comes back over a connection that the filter has kept open."
+        )
     holds = []
     for service in places:
         parameters = ["header_checks"]
@@ -236,8 +242,9 @@ def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: 
     for service in route.returns:
         rules = filter_rules.acting_rules(configuration, service, node)
         if tables := {each.table for each in rules if each.parameter == "milter_header_checks"}:
-            present = split_list(configuration.value("milter_header_checks", paths.cleanup(configuration, service)))
-            kept = ",".join(each for each in present if each not in tables)
+            cleanup = paths.cleanup(configuration, service)
+            present = configuration.items_to_copy("milter_header_checks", cleanup)
+            kept = ",".join(each for each in present if configuration.expand(each, cleanup) not in tables)
             edits.override(_own_cleanup(edits, configuration, service), "milter_header_checks", kept)
 
 
@@ -302,7 +309,8 @@ def _add_mappings(
         if name == "always_bcc":
             edits.inherit(cleanup, name)
         elif name == "virtual_alias_maps":
-            edits.override(cleanup, name, ",".join(paths.aliases_of_archive(configuration)))
+            aliases = paths.aliases_of_archive(configuration, configuration.items_to_copy(name))
+            edits.override(cleanup, name, ",".join(aliases))
         else:
             edits.override(cleanup, name, "")
 

@@ -35,6 +35,7 @@ _NOT_ACCEPTING: Final = re.compile(
     re.IGNORECASE,
 )
 _DOMAIN_LISTS: Final = ("mydestination", "relay_domains", "virtual_mailbox_domains")
+_MAILBOX_LISTS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")
 
 
 def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
@@ -89,6 +90,19 @@ def may_permit(restriction: Restriction) -> bool:
     if restriction.name == "check_policy_service":
         return "policy_context=outgoing" not in restriction.argument.replace(" ", "")
     return restriction.name.startswith("permit")
+
+
+def may_accept_every_mailbox(configuration: Configuration, restriction: Restriction) -> bool:
+    """Return True for a table of recipients that cannot be listed, or that accepts each mailbox which can."""
+    if restriction.name != "check_recipient_access":
+        return False
+    entries = read_entries(restriction.table)
+    if entries is None:
+        return True
+    accepted = {entry.key.lower() for entry in entries if _ACCEPTING.match(entry.action)}
+    tables = [table for name in _MAILBOX_LISTS for table in split_list(configuration.value(name))]
+    mailboxes = [entry.key.lower() for table in tables for entry in read_entries(table) or ()]
+    return bool(mailboxes) and all(accepted & {mailbox, mailbox.rpartition("@")[2]} for mailbox in mailboxes)
 
 
 def _accepts_all_incoming(configuration: Configuration, restriction: Restriction) -> bool:

@@ -12,7 +12,7 @@ from raftcluster.mail.postfix import paths, policy_services
 from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS
 from raftcluster.mail.postfix.relaying import reachable
 from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
-from raftcluster.mail.restriction_names import NEWEST_POSTFIX, WITH_ARGUMENT, WITH_TABLE, is_restriction
+from raftcluster.mail.restriction_names import NEWEST_POSTFIX, REMOVED_IN_3_9, WITH_ARGUMENT, WITH_TABLE, is_restriction
 
 _TIME: Final = r"0*[1-9][0-9]*[smhdw]?"
 _ATTRIBUTES: Final = {
@@ -59,6 +59,10 @@ def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mi
             yield Mistake("smtpd_restriction_classes", f"the class `{name}` has no definition")
         for each in items:
             if fault := _argument_fault(configuration, each):
+                yield Mistake(each.setting, fault)
+        for each in reachable(items):
+            if each.name in REMOVED_IN_3_9 and configuration.version >= (3, 9) and not each.is_trial:
+                fault = f"Postfix 3.9 has removed `{each.name}` in favour of `{REMOVED_IN_3_9[each.name]}`"
                 yield Mistake(each.setting, fault)
         unknown = next((each for each in reachable(items) if not is_restriction(each.name)), None)
         if unknown is not None and unknown.name.startswith("#"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from raftcluster.mail.postconf import split_entry, split_list
+from raftcluster.mail.postconf import logical_lines, split_entry, split_list
 
 TABLE_BYTES: Final = 1024 * 1024
 """This much of a table's file is read. Larger ones list addresses, and the node reads them again every minute."""
@@ -57,5 +57,4 @@ def _read_lines(path: str) -> list[str] | None:
         return None
     if len(content) > TABLE_BYTES:
         return None
-    lines = [each for each in content.decode(errors="replace").splitlines() if each.strip()[:1] not in ("", "#")]
-    return re.sub(r"\n[ \t]+", " ", "\n".join(lines)).splitlines()
+    return logical_lines(content.decode(errors="replace"))

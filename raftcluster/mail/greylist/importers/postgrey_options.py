@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -15,12 +13,11 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import read_options
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR
+from raftcluster.mail.postgrey_process import Options, parse_options, running_postgreys
 
 ETC: Final = Path("/etc")
 _DIRECTORIES: Final = (Path("/var/lib/postgrey"), Path("/var/spool/postfix/postgrey"))
 """postgrey keeps its databases in the first directory on Debian, and in the second elsewhere."""
-_FIRST_USER: Final = 1000
-_SHORT: Final = {"i": "inet", "u": "unix", "d": "daemonize", "v": "verbose", "q": "quiet"}
 _VARIABLES: Final = {
     "POSTGREY_TEXT": "greylist-text",
     "POSTGREY_DELAY": "delay",
@@ -32,9 +29,6 @@ _OF_THE_PROCESS: Final = frozenset(
     "syslog-facility syslogfacility unix user verbose whitelist-clients whitelist-recipients".split()
 )
 
-Options = dict[str, list[str]]
-"""Maps each option's name to its values in order. The value of a switch is an empty text."""
-
 
 def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
     """Return postgrey's options from the file `config`.
@@ -42,7 +36,7 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
     Without one, they come from the running postgrey that uses `source`, or else from the distribution's file.
     """
     if config is None:
-        for pid, options in _running():
+        for pid, options in running_postgreys():
             if source is None or directory_of(options).resolve() in (source.resolve(), source.resolve().parent):
                 found.sources.append(f"the options of process {pid}")
                 return options
@@ -83,20 +77,6 @@ def translate(options: Options, found: Inventory) -> None:
             found.skip(f"--{name}={value}".rstrip("="), "there is no such setting")
 
 
-def _running() -> Iterator[tuple[str, Options]]:
-    """Yield the process id and the options of each running postgrey.
-
-    Any user can give a process that name, so it counts only under a system account or the caller's own.
-    """
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            line = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-            if re.match(r"(\S*/)?postgrey ", line):
-                user = int((process / "status").read_text().partition("\nUid:")[2].split()[0])
-                if user < _FIRST_USER or user == os.getuid():
-                    yield process.name, _from_line(line)
-
-
 def _from_file(path: Path) -> Options:
     """Return the options in a file of shell variables, a systemd unit, or a file with the command line alone."""
     try:
@@ -118,17 +98,7 @@ def _from_file(path: Path) -> Options:
     options: Options = {}
     for name, value in variables.items():
         option = _VARIABLES.get(name)
-        options |= {option: [value]} if option and value and not value.startswith("-") else _from_line(value)
-    return options
-
-
-def _from_line(line: str) -> Options:
-    """Return the options in a line without quoting, as a process shows it: a value ends at the next option."""
-    options: Options = {}
-    _, *parts = re.split(r"(?:^|\s)--?([a-z][a-z0-9-]*)(?:=|(?=\s|$))", line)
-    for name, text in zip(parts[::2], parts[1::2], strict=True):
-        value = re.sub(r"""^(["'])(.*)\1$""", r"\2", text.strip())
-        options.setdefault(_SHORT.get(name, name), []).append(value)
+        options |= {option: [value]} if option and value and not value.startswith("-") else parse_options(value)
     return options
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -15,79 +13,27 @@ from raftcluster.mail import postconf
 from raftcluster.mail.postfix import extension
 from raftcluster.mail.postfix.moving_in import move_lines
 from tests.e2e.quarantine_lines import MAIN_LINES, MASTER_LINES
+from tests.mail.postfix.site import (
+    ALIASES,
+    AMAVIS,
+    ASK,
+    LISTED_ASK,
+    OWN_CLIENTS,
+    PARTNERS,
+    POLICY,
+    PORT,
+    POSTSCREEN,
+    QUARANTINE,
+    RECIPIENTS,
+    RELAYING,
+    RETURN_PORT,
+    RSPAMD,
+    Site,
+)
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
-POLICY = ("--policy", "127.0.0.1:10023")
-QUARANTINE = ("--quarantine", "127.0.0.1:9779")
-ASK = "check_policy_service { inet:127.0.0.1:10023, timeout=5s, default_action=DUNNO }"
-OWN_CLIENTS = "permit_mynetworks, permit_sasl_authenticated"
-LISTED_ASK = f"reject_unlisted_recipient, {ASK}"
-RELAYING = "smtpd_relay_restrictions"
-PARTNERS = "check_client_access inline:{192.0.2.5=OK}"
-RECIPIENTS = "smtpd_recipient_restrictions"
-PORT = "127.0.0.1:9780/inet"
-SERVICES = """\
-smtp       inet n - y - - smtpd
-submission inet n - y - - smtpd -o smtpd_tls_security_level=encrypt
-pickup     unix n - y 60 1 pickup
-cleanup    unix n - y - 0 cleanup
-lmtp       unix - - y - - lmtp
-"""
-POSTSCREEN = "smtp inet n - n - 1 postscreen\nsmtpd pass - - n - - smtpd"
-RSPAMD = "smtpd_milters = inet:localhost:11332\n"
-ALIASES = "virtual_alias_maps = inline:{ a@example.org=b@example.org }\n"
-AMAVIS = "content_filter = smtp:[127.0.0.1]:10024\nreceive_override_options = no_address_mappings\n"
-RETURN_PORT = (
-    "127.0.0.1:10025 inet n - n - - smtpd -o content_filter= -o receive_override_options=no_header_body_checks\n"
-)
-
-
-class Site:
-    """A directory with main.cf and master.cf, for which no node runs."""
-
-    def __init__(self, folder: Path, main: str, master: str = "") -> None:
-        self.folder = folder
-        # `check` finds no master.pid in this queue directory, and so greets no port of the machine.
-        common = f"compatibility_level = 3.6\nmyhostname = mx.example.org\nqueue_directory = {folder}\n"
-        (folder / "main.cf").write_text(f"{common}{main}\n")
-        (folder / "master.cf").write_text(f"{_without_repeated(SERVICES, master)}{master}\n")
-        self._age()
-
-    def command(self, verb: str, *options: str) -> subprocess.CompletedProcess[str]:
-        return run(self.folder / "no-node", "postfix", verb, "-c", str(self.folder), *options)
-
-    def findings(self, *options: str) -> list[tuple[str, str]]:
-        done = self.command("check", "--json", *options)
-        found = [(each["level"], each["setting"]) for each in json.loads(done.stdout)["findings"]]
-        assert done.returncode == (16 if found else 0)
-        return found
-
-    def run(self, script: str) -> None:
-        """Run commands, and make the files old after each, as `_age` does."""
-        ageing = 'postconf() { command postconf "$@" && touch -d 2001-01-01 main.cf master.cf; }\n'
-        subprocess.run(["sh", "-e"], input=ageing + script, cwd=self.folder, text=True, check=True, capture_output=True)
-
-    def set_up(self, *options: str) -> None:
-        """Run the printed lines, after which nothing may be left to print."""
-        lines = self.command("lines", *options)
-        assert lines.returncode == 0, lines.stderr
-        self.run(lines.stdout)
-        assert self.command("lines", *options).stdout == ""
-
-    def value(self, setting: str) -> str:
-        return postconf.postconf("-xhP" if "/" in setting else "-xh", setting, directory=self.folder).strip()
-
-    def _age(self) -> None:
-        """Postfix's programs pause while a file has only just been changed."""
-        for name in ("main.cf", "master.cf"):
-            os.utime(self.folder / name, (1e9, 1e9))
-
-
-def _without_repeated(services: str, own: str) -> str:
-    names = [each.split()[:2] for each in own.splitlines()]
-    return "".join(each for each in services.splitlines(keepends=True) if each.split()[:2] not in names)
-
+pytestmark = pytest.mark.slow
 
 SITES = {
     "no filter": ("header_checks = regexp:{ {/^Subject: x{3}/ REJECT} }", ""),
@@ -137,46 +83,6 @@ def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: s
     site.run(lines)
     again = dict(postconf.Configuration(tmp_path).settings())
     assert {name for name in once | again if once.get(name) != again.get(name)} <= {"process_id"}
-
-
-@pytest.mark.parametrize(
-    ("main", "expected"),
-    [
-        ("", f"{OWN_CLIENTS}, {LISTED_ASK}"),
-        (
-            "smtpd_relay_restrictions = permit_tls_clientcerts, reject_unauth_destination",
-            f"{OWN_CLIENTS}, permit_tls_clientcerts, {LISTED_ASK}",
-        ),
-        (
-            f"{RECIPIENTS} = {OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example permit",
-            f"{OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example {LISTED_ASK}, permit",
-        ),
-        (
-            f"usual = {OWN_CLIENTS}, reject_unauth_destination, permit\n{RECIPIENTS} = $usual",
-            f"{OWN_CLIENTS}, reject_unauth_destination, {LISTED_ASK}, permit",
-        ),
-        (
-            f"{RECIPIENTS} = permit_mynetworks, check_recipient_access static:OK, reject",
-            f"permit_mynetworks, {LISTED_ASK}, check_recipient_access static:OK, reject",
-        ),
-        (
-            f"{RECIPIENTS} = permit_mynetworks, permit_auth_destination, reject",
-            f"permit_mynetworks, {LISTED_ASK}, permit_auth_destination, reject",
-        ),
-    ],
-)
-def test_the_question_joins_the_restrictions_of_the_site(main: str, expected: str, tmp_path: Path) -> None:
-    site = Site(tmp_path, main)
-    site.set_up(*POLICY)
-    assert site.value(RECIPIENTS) == expected
-
-
-def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path: Path) -> None:
-    site = Site(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
-    assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
-    site.set_up(*POLICY)
-    assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination,{OWN_CLIENTS}, {LISTED_ASK}"
-    assert site.value(RECIPIENTS) == ""
 
 
 @pytest.mark.parametrize(
@@ -359,7 +265,7 @@ def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
     site = Site(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
     done = site.command("lines", *POLICY, *QUARANTINE)
     assert done.returncode == 4
-    assert PARTNERS in done.stderr and f"add `{ASK}` by hand" in done.stderr
+    assert PARTNERS in done.stderr and f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in done.stderr
     site.run(done.stdout)
     assert site.findings(*POLICY, *QUARANTINE) == [("warning", RECIPIENTS)]
 

@@ -1,0 +1,69 @@
+"""What `postfix check` calls an error, and what it merely remarks on."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.mail.postfix.site import (
+    ASK,
+    OWN_CLIENTS,
+    POLICY,
+    POSTSCREEN,
+    RECIPIENTS,
+    RELAYING,
+    Site,
+)
+
+REPORT = ASK.replace(" }", ", policy_context=outgoing }")
+GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "setting"),
+    [
+        ("content_filter = smtp:[127.0.0.1]:10023", "", "content_filter"),
+        ("", "smtp inet n - y - - smtpd -o smtpd_proxy_filter=localhost:10023", "smtp/inet/smtpd_proxy_filter"),
+        ("header_checks = static:{FILTER lmtp:inet:127.0.0.1:10023}", "", "header_checks"),
+        ("smtpd_milters = { inet:localhost:10023, default_action=tempfail }", "", "smtpd_milters"),
+        ("", "127.0.0.1:10023 inet n - n - - smtpd", "127.0.0.1:10023/inet"),
+    ],
+)
+def test_another_use_of_the_policy_servers_port_is_an_error_and_gets_no_lines(main, master, setting, tmp_path):
+    assert Site(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
+    assert "give the node a free port" in Site(tmp_path, main, master).command("lines", *POLICY).stderr
+
+
+def test_a_filter_on_another_host_may_have_the_same_port(tmp_path):
+    site = Site(tmp_path, f"{GREYLISTING}\ncontent_filter = smtp:[scanner.example]:10023")
+    assert site.findings("--policy", "0.0.0.0:10023") == []
+
+
+@pytest.mark.parametrize("name", ["check_relay_domains", "permit_naked_ip_address", "reject_maps_rbl"])
+def test_a_removed_restriction_is_an_error_since_postfix_3_9(name, tmp_path):
+    assert Site(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.8.6").findings(*POLICY) == []
+    assert Site(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.9.0").findings(*POLICY) == [("error", RECIPIENTS)]
+
+
+def test_remarks_leave_the_exit_code_at_0(tmp_path):
+    others = "check_policy_service inet:10030, check_recipient_access socketmap:unix:private/maps:mailboxes"
+    main = f"postscreen_pipelining_enable = yes\n{RECIPIENTS} = {OWN_CLIENTS}, {others}, {ASK}"
+    done = Site(tmp_path, main, POSTSCREEN).command("check", *POLICY)
+    assert done.returncode == 0
+    assert "deep tests (postscreen_pipelining_enable)" in done.stdout
+    assert "no correspondents are learned" in done.stdout
+    assert "If the policy service inet:10030 greylists" in done.stdout
+    assert "that may be all mail" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "main",
+    [
+        f"{RELAYING} = permit_auth_destination, {REPORT}, {OWN_CLIENTS}, reject",
+        f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
+    ],
+)
+def test_a_site_that_reports_outgoing_mail_and_has_no_deep_tests_gets_neither_remark(main, tmp_path):
+    done = Site(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
+    assert done.returncode == 0
+    assert "correspondents" not in done.stdout
+    assert "deep tests" not in done.stdout

@@ -1,0 +1,146 @@
+"""What `postfix lines` adds to a site, and what it leaves as it is."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from raftcluster.mail.postfix.moving_in import move_lines
+from tests.e2e.quarantine_lines import MAIN_LINES
+from tests.mail.postfix.site import (
+    AMAVIS,
+    ASK,
+    LISTED_ASK,
+    OWN_CLIENTS,
+    PARTNERS,
+    POLICY,
+    PORT,
+    QUARANTINE,
+    RECIPIENTS,
+    RELAYING,
+    RETURN_PORT,
+    RSPAMD,
+    Site,
+)
+
+SPACED = "regexp:{ {/^a     b\tc$$/ REJECT} }"
+DATABASE = "socketmap:unix:private/maps:mailboxes"
+BARRIER = "reject_unauth_destination"
+
+
+@pytest.mark.parametrize(
+    ("main", "expected"),
+    [
+        ("", f"{OWN_CLIENTS}, {LISTED_ASK}"),
+        (
+            "smtpd_relay_restrictions = permit_tls_clientcerts, reject_unauth_destination",
+            f"{OWN_CLIENTS}, permit_tls_clientcerts, {LISTED_ASK}",
+        ),
+        (
+            f"{RECIPIENTS} = {OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example permit",
+            f"{OWN_CLIENTS} reject_unauth_destination reject_rbl_client bl.example {LISTED_ASK}, permit",
+        ),
+        (
+            f"usual = {OWN_CLIENTS}, reject_unauth_destination, permit\n{RECIPIENTS} = $usual",
+            f"{OWN_CLIENTS}, reject_unauth_destination, {LISTED_ASK}, permit",
+        ),
+        (
+            f"{RECIPIENTS} = permit_mynetworks, check_recipient_access static:OK, reject",
+            f"permit_mynetworks, {LISTED_ASK}, check_recipient_access static:OK, reject",
+        ),
+        (
+            f"{RECIPIENTS} = permit_mynetworks, permit_auth_destination, reject",
+            f"permit_mynetworks, {LISTED_ASK}, permit_auth_destination, reject",
+        ),
+    ],
+)
+def test_the_question_joins_the_restrictions_of_the_site(main: str, expected: str, tmp_path: Path) -> None:
+    site = Site(tmp_path, main)
+    site.set_up(*POLICY)
+    assert site.value(RECIPIENTS) == expected
+
+
+def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path: Path) -> None:
+    site = Site(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
+    assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
+    site.set_up(*POLICY)
+    assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination,{OWN_CLIENTS}, {LISTED_ASK}"
+    assert site.value(RECIPIENTS) == ""
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "options", "copies"),
+    [
+        (f"header_checks = {SPACED}", "", QUARANTINE, 2),
+        (f"{RECIPIENTS} = check_helo_access " + SPACED.replace("a  ", "a \n# a comment\n\n "), "", POLICY, 1),
+        ("", f"smtp inet n - y - - smtpd -o {{ {RECIPIENTS} = check_helo_access {SPACED} }}", POLICY, 1),
+        (RSPAMD, f"cleanup unix n - y - 0 cleanup\n  -o {{ body_checks = {SPACED} }}", QUARANTINE, 2),
+        (f"always_bcc = archive@example.org\nown = {SPACED}\nvirtual_alias_maps = $own", "", QUARANTINE, 2),
+        (RSPAMD + AMAVIS + MAIN_LINES.replace("checks =", f"checks = {SPACED},"), RETURN_PORT, QUARANTINE, 2),
+    ],
+)
+def test_a_pattern_stays_byte_for_byte_where_it_is_edited_or_copied(main, master, options, copies, tmp_path):
+    Site(tmp_path, main, master).set_up(*options)
+    assert (
+        re.findall(
+            r"regexp:\{ \{/\^a.*?\} \}", (tmp_path / "main.cf").read_text() + (tmp_path / "master.cf").read_text()
+        )
+        == [SPACED] * copies
+    )
+
+
+def test_tables_that_cannot_be_copied_exactly_are_declined(tmp_path):
+    main = f"always_bcc = a@example.org\nown = {SPACED}, {DATABASE}\nvirtual_alias_maps = ${{always_bcc?$own}}"
+    done = Site(tmp_path, main).command("lines", *QUARANTINE)
+    assert done.stdout == ""
+    assert "cannot be copied" in done.stderr
+
+
+def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
+    Site(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
+    assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {ASK}"]
+
+
+@pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
+def test_a_table_that_may_accept_every_mailbox_does_not_exempt_them(table, tmp_path):
+    recipients = f"{BARRIER}, check_recipient_access {table}"
+    site = Site(tmp_path, f"virtual_mailbox_maps = inline:{{ann@example.org=ann/}}\n{RECIPIENTS} = {recipients}")
+    done = site.command("lines", *POLICY)
+    site.run(done.stdout)
+    assert f"{table} may accept every mailbox" in done.stderr
+    assert site.value(RECIPIENTS) == recipients
+    assert site.value(RELAYING).endswith(ASK)
+
+
+def test_a_table_of_exceptions_goes_on_exempting_and_is_named(tmp_path):
+    table = "inline:{postmaster@example.org=OK}"
+    site = Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {BARRIER}, check_recipient_access {table}")
+    done = site.command("lines", *POLICY)
+    site.run(done.stdout)
+    assert f"Recipients that {table} accepts are not greylisted" in done.stderr
+    assert site.value(RECIPIENTS).endswith(f"{table}, {LISTED_ASK}")
+
+
+def test_the_advice_for_a_declined_site_can_be_followed(tmp_path):
+    main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
+    said = Site(tmp_path, main).command("lines", *POLICY).stderr
+    addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", said).groups()
+    assert Site(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
+
+
+def test_no_second_greylister_is_added_beside_port_10030(tmp_path):
+    done = Site(tmp_path, f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10030").command("lines", *POLICY)
+    assert done.stdout == ""
+    assert "raftcluster greylist move-in" in done.stderr
+
+
+def test_the_lines_ask_for_a_restart_of_the_content_filter(tmp_path):
+    assert "restart the content filter" in Site(tmp_path, AMAVIS, RETURN_PORT).command("lines", *QUARANTINE).stderr
+
+
+def test_the_port_for_released_mail_offers_no_login(tmp_path):
+    lines = Site(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
+    assert f"{PORT}/smtpd_sasl_auth_enable=no" in lines
