@@ -12,6 +12,7 @@ from raftcluster.status import AlarmRow, ClusterOverview, NodeStatus, OverviewRo
 
 SCRIPT = (files("raftcluster.server.web") / "page" / "page.js").read_text()
 SCRIPT += (files("raftcluster.mail.greylist") / "web" / "script.js").read_text()
+SCRIPT += (files("raftcluster.mail.quarantine") / "web" / "script.js").read_text()
 ROWS = {
     "overview": [ClusterOverview],
     "status": [NodeStatus],
@@ -25,7 +26,7 @@ ROWS = {
 OF_JAVASCRIPT = {
     "map",
 }
-OF_THE_PLOT = {"values"}
+OF_THE_PLOT = {"counts", "values"}
 
 
 def keys(*rows: type) -> set[str]:

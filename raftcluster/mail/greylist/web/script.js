@@ -14,7 +14,7 @@ const total = (counts) => sum(counts.slice(MEAN_SECONDS));
 // With less than a check a second, the present rate is mostly zero. The count of five minutes says more then.
 const isQuiet = (checks) => total(checks) < checks.length - MEAN_SECONDS;
 
-function checksFact({ checks }) {
+function checksFact(checks) {
   return isQuiet(checks) ? ["Checks in 5 minutes", number(total(checks))] : ["Checks a second", number(mean(checks))];
 }
 
@@ -120,7 +120,7 @@ addPart({
     showPlot(overview.members);
     showWaiting();
   },
-  memberFacts: ({ rates }) => (rates ? [checksFact(rates)] : []),
+  memberFacts: ({ rates }) => (rates ? [checksFact(rates.checks)] : []),
   outageNote: (own) => `The setting on_unavailable decides whether mail passes at ${own.name}.`,
   clear() {
     overview = null;

@@ -4,8 +4,9 @@ import { byId, count, number, show } from "./elements.js";
 import { addPart } from "./parts.js";
 
 addPart({
-  showOverview({ held_messages: held, members }) {
-    const isUsed = held > 0 || members.some((member) => member.status?.quarantine);
+  showOverview(overview) {
+    const held = overview.held_messages;
+    const isUsed = held > 0 || overview.members.some((member) => member.status?.quarantine);
     byId("quarantine-card").hidden = !isUsed;
     if (held === undefined) return; // The node was too busy to count.
     show("quarantine-count", held ? `${count(held, "mail")} in quarantine, released ones included` : "No mail is held.");
