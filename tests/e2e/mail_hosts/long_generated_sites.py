@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.mail_hosts.sites import public
 from tests.e2e.mail_hosts.sites.generator import generate
-from tests.e2e.mail_hosts.sites.trial import Trial
+from tests.e2e.mail_hosts.sites.trial import Trial, judge_declines
 from tests.e2e.mail_hosts.sites.world import running_world
 
 FIRST = int(os.environ.get("SEED", "1"))
@@ -24,6 +24,10 @@ def world():
 @pytest.mark.parametrize("name", public.SITES)
 def test_a_public_configuration_gets_working_commands(world, name):
     assert Trial(world, public.SITES[name], FIRST).run() == set()
+
+
+def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
+    judge_declines(world, range(FIRST, FIRST + COUNT))
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))

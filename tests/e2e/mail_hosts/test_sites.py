@@ -14,7 +14,7 @@ from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, Site, smtpd
-from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx
+from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx, judge_declines
 from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
 from tests.e2e.node import settle
 from tests.e2e.quarantine_lines import MAIN_LINES
@@ -69,6 +69,10 @@ def hold(world, recipient, text, host=1):
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_a_generated_site_keeps_the_rules(world, seed):
     assert "quarantine" not in Trial(world, generate(seed), seed).run()
+
+
+def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
+    judge_declines(world, range(1, 21))  # The seeds are fixed, because the share among so few varies by chance.
 
 
 def test_a_partner_that_two_tables_let_relay_is_no_finding(world):

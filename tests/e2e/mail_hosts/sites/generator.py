@@ -32,6 +32,10 @@ NEUTRAL = [
     f"check_policy_service {{ {names.OTHER_POLICY}, {{ default_action = 451 4.3.0 try later }} }}",
 ]
 """The mail of the dialogues gets past these."""
+SPACED_HELO = "check_helo_access regexp:{ {/^mail  ?[.]far[.]example$$/ REJECT} }"
+SPACED_ALIAS = f"regexp:{{ {{/^archive  ?@/ {names.ABROAD}}} }}"
+SPACED_SUBJECTS = [f"{{/^Subject:.*{space}/ REJECT padded}}" for space in ("     ", "\t", "\n  ")]
+"""These patterns match no mail of the dialogues, but would if their white space became a single space."""
 LOOK_UPS = [f"check_{part}{kind}_access" for part in ("client", "helo", *PARTS) for kind in ("", "", "", "_a", "_mx")]
 
 
@@ -60,6 +64,8 @@ class _Composer:
         self.add_ports()
         self.add_mappings()
         self.add_filters()
+        self.add_tls_and_sasl()
+        site.is_chrooted = self.chance(0.4)
         site.has_backup = self.chance(0.15)
         site.has_second_instance = self.chance(0.1)
         return site
@@ -81,6 +87,8 @@ class _Composer:
             items.append(f"{self.random.choice([*LOOK_UPS, ''])} {self.table('other.example', action)}".strip())
         if self.chance(0.05):
             items.append(f"check_recipient_access {self.table(names.UNKNOWN, 'DISCARD')}")
+        if self.chance(0.1):
+            items.append(SPACED_HELO)
         return items
 
     def permits(self) -> list[str]:
@@ -134,6 +142,8 @@ class _Composer:
         lists |= {
             name: self.open_list() for name in ("client", "helo", *PARTS) if name not in lists and self.chance(0.4)
         }
+        if self.chance(0.2):
+            self.add_mailbox_table(lists.setdefault("recipient", []))
         for name, items in lists.items():
             if relay != "empty" and self.chance(0.15):
                 self.override(self.entrance, f"smtpd_{name}_restrictions", self.written(items))
@@ -142,6 +152,39 @@ class _Composer:
         for name in ("smtpd_delay_reject", "smtpd_reject_unlisted_recipient"):
             if self.chance(0.1):
                 self.main[name] = "no"
+
+    def add_mailbox_table(self, items: list[str]) -> None:
+        """Add a table that accepts every mailbox, at the end of a list or before the restriction that ends it."""
+        table = f"inline:{{{','.join(f'{mailbox}=OK' for mailbox in names.MAILBOXES)}}}"
+        self.site.mailbox_table = self.random.choice([table, f"pipemap:{{{table}}}", f"unionmap:{{{table}}}"])
+        position = len(items)
+        if items and items[-1] in ("permit", "reject", "defer"):
+            position -= 1
+        items.insert(position, f"check_recipient_access {self.site.mailbox_table}")
+
+    def add_tls_and_sasl(self) -> None:
+        has_tls = self.chance(0.4)
+        if has_tls:
+            self.main["smtpd_tls_chain_files"] = "$tables/key.pem, $tables/certificate.pem"
+            level = "smtpd_tls_security_level"
+            self.main |= self.random.choice([{level: "may"}, {level: "encrypt"}, {"smtpd_enforce_tls": "yes"}])
+            if submission := self.site.services.get(smtpd("submission")):
+                submission[level] = "encrypt"
+        if self.chance(0.2):
+            self.main["lmtp_tls_security_level"] = "encrypt"
+        if self.chance(0.4):
+            self.site.files["smtpd.conf"] = "pwcheck_method: saslauthd\nmech_list: PLAIN LOGIN\n"
+            self.main["cyrus_sasl_config_path"] = "$tables"
+            self.main["smtpd_sasl_auth_enable"] = "yes"
+            for name in ("broken_sasl_auth_clients", "smtpd_sasl_authenticated_header"):
+                self.main[name] = self.random.choice(["yes", "no"])
+            if has_tls:
+                self.main["smtpd_sasl_security_options"] = "noanonymous, noplaintext"
+                self.main["smtpd_sasl_tls_security_options"] = "noanonymous"
+            if self.main.get("smtpd_tls_security_level") == "may":  # Demanded TLS implies this option.
+                self.main["smtpd_tls_auth_only"] = "yes"
+        if has_tls and (port := self.site.services.get(smtpd(f"127.0.0.1:{names.RETURN}"))):
+            port |= {"smtpd_tls_security_level": "none", "smtpd_sasl_auth_enable": "no"}
 
     def add_ports(self) -> None:
         for name, number in (("submission", 587), ("2525", 2525)):
@@ -156,12 +199,13 @@ class _Composer:
 
     def add_mappings(self) -> None:
         if self.chance(0.7):
-            self.main["virtual_alias_maps"] = names.ALIASES
+            self.main["virtual_alias_maps"] = self.random.choice([names.ALIASES, f"{names.ALIASES}, {SPACED_ALIAS}"])
         if self.chance(0.15):
             self.main["always_bcc"] = names.ARCHIVE
         elif self.chance(0.15):
             self.main["recipient_bcc_maps"] = f"inline:{{ {names.ANN}={names.ARCHIVE} }}"
-        checks = "regexp:{ {/^Subject:/ PREPEND X-Passed: header checks} }"
+        padded = self.random.choice(["", *SPACED_SUBJECTS])
+        checks = f"regexp:{{ {padded} {{/^Subject:/ PREPEND X-Passed: header checks}} }}"
         if self.chance(0.3):
             self.main["header_checks"] = checks
         elif self.chance(0.15):

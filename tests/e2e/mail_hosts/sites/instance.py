@@ -55,6 +55,7 @@ relay unix - - n - - smtp
 lmtp unix - - n - - lmtp
 error unix - - n - - error
 retry unix - - n - - error
+tlsmgr unix - - n - 1 tlsmgr
 postlog unix-dgram n - n - 1 postlogd
 """
 SCAN = """\
@@ -67,6 +68,7 @@ case $mail in *PRETEND-VIRUS*) exit 0 ;; esac
     printf '%s\\n' "$mail"
 } | "$@"
 """
+CHROOTED = ("smtpd", "postscreen", "pickup", "cleanup", "trivial-rewrite", "bounce", "smtp", "lmtp", "tlsmgr")
 BUSY_QUEUES = ("maildrop", "incoming", "active")
 QUEUES = (*BUSY_QUEUES, "deferred", "defer", "bounce", "trace", "flush", "hold", "corrupt", "private", "public", "pid")
 
@@ -89,6 +91,9 @@ class Instance:
             folder.mkdir(parents=True)
             shutil.chown(folder, "postfix", "postdrop")
             folder.chmod(0o770)
+        (home / "queue" / "etc").mkdir()
+        request = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={DOMAIN} -keyout key.pem -out certificate.pem"
+        subprocess.run(request.split(), cwd=self.directory, check=True, capture_output=True)
         self.configure(Site())
 
     def configure(self, site: Site) -> None:
@@ -107,6 +112,8 @@ class Instance:
             master += f"{line}\n"
             for name, value in overrides.items():
                 master += f"  -o {{ {name} = {value} }}\n" if re.search(r"\s", value) else f"  -o {name}={value}\n"
+        if site.is_chrooted:
+            master = re.sub(rf"(?m) n( \S+ \S+ (?:{'|'.join(CHROOTED)}))$", r" y\1", master)
         self.write({"main.cf": main, "master.cf": master, **site.files})
         if indexed := [str(self.directory / name) for name in site.files if name.endswith(".hash")]:
             subprocess.run(["postmap", "-c", self.directory, *indexed], check=True)
@@ -133,6 +140,7 @@ class Instance:
         for path in (self._home / "queue").rglob("*"):
             if path.is_file():
                 path.unlink()
+        (self._home / "queue" / "etc" / "resolv.conf").write_text(f"nameserver {self._hosts.address(1)}\n")
         (self._home / "log").write_text("")
         directory = "/etc/postfix" if self._is_default else str(self.directory)
         command = ["unshare", "--pid", "--fork", "--kill-child", "/usr/lib/postfix/sbin/master", "-c", directory]

@@ -40,6 +40,9 @@ class Site:
     marker: str = "client"
     names_marker: bool = False
     """True if the administrator has to give --marked-by, as the manual says."""
+    mailbox_table: str = ""
+    """The access table that answers OK for every mailbox, if the site has one."""
+    is_chrooted: bool = False
     has_backup: bool = False
     has_second_instance: bool = False
 

@@ -7,6 +7,9 @@
 The manual names three exceptions, and so do these rules. An unknown recipient that was refused may now be refused as
 unknown. Marked mail of the site's own users is held if it takes the way of incoming mail. The archive of `always_bcc`
 gets a copy for each release.
+
+A `lines` that declines every site would keep these rules, so `judge_declines` limits how many it may decline. A
+site counts among those, too, if `lines` and `check` say that its table of all mailboxes exempts mail.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import NamedTuple
 
 from raftcluster import PostfixUse, check_postfix
 from raftcluster.errors import Refusal
+from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.instance import Instance
 from tests.e2e.mail_hosts.sites.site import (
     ABROAD,
@@ -70,6 +74,7 @@ class Trial:
         self.callers = [Caller(1, port, client) for port in site.ports for client in CLIENTS]
         self.callers += [Caller(2, 25, "outsider")] * site.has_backup
         self.declined: set[str] = set()
+        self.is_exempted = False
 
     def run(self) -> set[str]:
         """Return the features that `lines` has declined."""
@@ -98,7 +103,9 @@ class Trial:
         self.judge_mail(after)
         findings = self.findings()
         assert {each["feature"] for each in findings} == self.declined, f"rule 3: {findings}"
-        if not findings:
+        if self.is_exempted:
+            assert "that may be all mail" in world.command(world.primary, "check", *self.options).stdout, "rule 3"
+        elif not findings:
             self.plant_typing_errors(original)
 
     def configure(self) -> list[Instance]:
@@ -120,7 +127,8 @@ class Trial:
         assert done.returncode in (0, 4)
         instance.run(done.stdout)
         if instance is self.world.primary:
-            self.declined = {each for each in FEATURES if f"# {each.title()}:" not in done.stdout}
+            self.declined = _declined(done.stdout)
+            self.is_exempted = _is_exempted(self.site, done.stdout)
             assert bool(self.declined) == bool(done.returncode)
             assert self.world.command(instance, "lines", *options).stdout == "", "the lines leave something to do"
 
@@ -176,7 +184,7 @@ class Trial:
             if _relays(former) or not is_incoming:
                 assert GREYLISTED not in after.first[caller], f"rule 1: {caller} is greylisted"
         is_greylisted = after.first[self.outsider][0] == GREYLISTED
-        assert is_greylisted != ("greylisting" in self.declined), (
+        assert is_greylisted != ("greylisting" in self.declined or self.is_exempted), (
             f"rule 3: an outsider gets {after.first[self.outsider]}"
         )
 
@@ -231,8 +239,32 @@ class Trial:
                 self.judge_mail(after)
 
 
+def judge_declines(world: World, seeds: range) -> None:
+    """Fail if `lines` declines a feature at more than a tenth of these generated sites."""
+    world.clear()
+    declined = []
+    for seed in seeds:
+        trial = Trial(world, generate(seed), seed)
+        trial.configure()
+        lines = world.command(world.primary, "lines", *trial.options).stdout
+        if _declined(lines) or _is_exempted(trial.site, lines):
+            declined.append(seed)
+    summary = f"{len(declined)} of {len(seeds)} sites are declined: {declined}"
+    print(summary)
+    assert len(declined) <= len(seeds) / 10, summary
+
+
+def _declined(lines: str) -> set[str]:
+    return {feature for feature in FEATURES if f"# {feature.title()}:" not in lines}
+
+
+def _is_exempted(site: Site, lines: str) -> bool:
+    return f"{site.mailbox_table} accepts are not greylisted" in lines and bool(site.mailbox_table)
+
+
 def backup_mx(world: World) -> Site:
     main = {"virtual_mailbox_domains": "", "virtual_mailbox_maps": "", "relay_domains": DOMAIN}
+    main["smtp_tls_security_level"] = "may"
     return Site(main | {"relay_transport": f"relay:[{world.hosts.address(1)}]"}, {smtpd("smtp"): {}})
 
 

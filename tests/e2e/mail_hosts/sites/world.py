@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import shutil
 import smtplib
+import socket
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -62,6 +63,10 @@ class World:
         with self.hosts.inside(2 if host == 1 else 1):  # `permit_inet_interfaces` ignores XCLIENT.
             smtp = smtplib.SMTP(self.hosts.address(host), port, "mail.far.example", READY_SECONDS)
         with closing(smtp):
+            smtp.ehlo()
+            if smtp.has_extn("starttls"):
+                smtp.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                smtp.starttls()
             login = " LOGIN=ann" if client == "login" else ""
             smtp.docmd(f"XCLIENT ADDR={CLIENTS[client]} NAME=mail.far.example REVERSE_NAME=mail.far.example{login}")
             smtp.ehlo()
