@@ -42,7 +42,8 @@ class Site:
         self.folder = folder
         # `check` finds no master.pid in this queue directory, and so greets no port of the machine.
         common = f"compatibility_level = 3.6\nmyhostname = mx.example.org\nqueue_directory = {folder}\n"
-        (folder / "main.cf").write_text(f"{common}{main}\n")
+        accounts = "mail_owner = daemon\nsetgid_group = mail\n"  # A machine without Postfix lacks its accounts.
+        (folder / "main.cf").write_text(f"{common}{main}\n{accounts}")
         (folder / "master.cf").write_text(f"{_without_repeated(SERVICES, master)}{master}\n")
         self._age()
 
