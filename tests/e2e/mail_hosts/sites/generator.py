@@ -173,8 +173,8 @@ class _Composer:
         if self.chance(0.2):
             self.main["lmtp_tls_security_level"] = "encrypt"
         if self.chance(0.4):
-            self.site.files["smtpd.conf"] = "pwcheck_method: saslauthd\nmech_list: PLAIN LOGIN\n"
-            self.main["cyrus_sasl_config_path"] = "$tables"
+            self.site.files["sasl/smtpd.conf"] = "pwcheck_method: saslauthd\nmech_list: PLAIN LOGIN\n"
+            self.main["cyrus_sasl_config_path"] = "$tables/sasl"  # Debian's Postfix looks there in any case.
             self.main["smtpd_sasl_auth_enable"] = "yes"
             for name in ("broken_sasl_auth_clients", "smtpd_sasl_authenticated_header"):
                 self.main[name] = self.random.choice(["yes", "no"])

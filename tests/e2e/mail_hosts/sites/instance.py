@@ -83,7 +83,7 @@ class Instance:
         self._is_default = is_default
         self._process: subprocess.Popen[bytes] | None = None
         self.directory = home / "etc"
-        self.directory.mkdir(parents=True)
+        (self.directory / "sasl").mkdir(parents=True)
         (self.directory / "dynamicmaps.cf").touch()
         (self.directory / "scan").write_text(SCAN)
         (self.directory / "scan").chmod(0o755)
