@@ -110,7 +110,7 @@ def _find_place(edits: Edits, configuration: Configuration, entrance: MasterServ
     raise Refusal(problem, subject=setting, remedy=_by_hand(configuration, entrance, question))
 
 
-def _candidates(configuration: Configuration, entrance: MasterService) -> list[tuple[str, int]]:
+def _candidates(configuration: Configuration, entrance: MasterService) -> Sequence[tuple[str, int]]:
     """Return the lists and positions at which the question might stand, the best first.
 
     The recipient restrictions are preferred, so that the site's exemptions there count, and refused mail costs nothing.
