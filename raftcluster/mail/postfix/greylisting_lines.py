@@ -24,6 +24,7 @@ from raftcluster.mail.postfix.restrictions import (
     SENDERS,
     TRIAL,
     Restriction,
+    all_restrictions,
     lists_at_rcpt,
     restrictions,
 )
@@ -217,17 +218,26 @@ def _by_hand(configuration: Configuration, entrance: MasterService, question: st
     for name in reversed(lists_at_rcpt(configuration, entrance)):
         items = restrictions(configuration, entrance, name)
         if _earliest_ending(configuration, items) == len(items):
-            permits = _missing_permits(configuration, entrance, items)
+            permits = _permits_to_advise(configuration, entrance, items)
             addition = ", ".join([*permits, question])
             advice = f"add `{addition}` by hand at the end of {configuration.setting(name, entrance)}"
             if lookups := [permit for permit in permits if permit not in CLIENT_PERMITS]:
                 advice += f", provided that `{', '.join(lookups)}` refuses no mail that you want"
             return advice
-    permits = _missing_permits(configuration, entrance, [])
+    permits = _permits_to_advise(configuration, entrance, [])
     return (
         f"reorder {configuration.setting(RECIPIENTS, entrance)} by hand, so that `{', '.join([*permits, question])}` "
         "comes before all that accepts other mail"
     )
+
+
+def _permits_to_advise(
+    configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]
+) -> list[str]:
+    """Return the missing permits without the tables that would keep all incoming mail from the question."""
+    present = all_restrictions(configuration, entrance)
+    accepting = {str(restriction) for restriction in present if _earliest_ending(configuration, [restriction]) == 0}
+    return [permit for permit in _missing_permits(configuration, entrance, before) if permit not in accepting]
 
 
 def _smtpd_address(configuration: Configuration, policy: str) -> str:

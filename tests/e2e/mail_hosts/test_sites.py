@@ -72,7 +72,7 @@ def test_a_generated_site_keeps_the_rules(world, seed):
 
 
 def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
-    judge_declines(world, range(1, 21))  # The seeds are fixed, because the share among so few varies by chance.
+    judge_declines(world, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 
 
 def test_a_partner_that_two_tables_let_relay_is_no_finding(world):

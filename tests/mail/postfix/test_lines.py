@@ -131,6 +131,12 @@ def test_the_advice_for_a_declined_site_can_be_followed(tmp_path):
     assert Site(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
 
 
+def test_the_advice_repeats_no_table_that_accepts_all_incoming_mail(tmp_path):
+    relaying = f"check_recipient_access inline:{{example.org=OK}}, {PARTNERS}, reject"
+    site = Site(tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}")
+    assert f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in site.command("lines", *POLICY).stderr
+
+
 def test_no_second_greylister_is_added_beside_port_10030(tmp_path):
     done = Site(tmp_path, f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10030").command("lines", *POLICY)
     assert done.stdout == ""
