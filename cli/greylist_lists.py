@@ -27,16 +27,17 @@ from raftcluster.cli.common import (
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import to_networks
+from raftcluster.mail.text import printable
 
 _WATCH_SECONDS = 1.0
 _SKIPPED_LINES = 50
 _EFFECT = click.Choice(["allow", "greylist", "opt-in", "opt-out"], case_sensitive=False)
 _RULES = {
-    "": "No entry decides: the mail is greylisted, unless it is exempt or known; see `greylist explain`.",
-    "listed": "The mail is greylisted, whatever else would exempt it.",
-    "allowed": "The mail passes at once: allowed.",
-    "opted-out": "The mail passes at once: the recipient has opted out.",
-    "not-opted-in": "The mail passes at once: the recipient has not opted in.",
+    "": "No entry decides.",
+    "listed": "The lists say that the mail is greylisted, whatever else would exempt it.",
+    "allowed": "The lists say that the mail is allowed.",
+    "opted-out": "The lists say that the recipient has opted out.",
+    "not-opted-in": "The lists say that the recipient has not opted in.",
 }
 
 entry_arguments = options(
@@ -281,6 +282,8 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
 
     def show(found: Mapping[str, Any]) -> None:
         click.echo(_RULES[found["rule"]])
+        verdict = control().greylist.explain(client, sender, recipient, client_name=name)
+        click.echo(f"The answer now is {verdict['action']} ({verdict['rule']}): {printable(verdict['text'])}")
         entries = found["entries"]
         kinds = {each["kind"] for each in entries if each["matches"] and each["effect"] == "allow"}
         if found["rule"] == "allowed" and kinds <= {"sender", "sender-domain"}:

@@ -63,6 +63,7 @@ rules. A *triplet* is the combination of the client's network, the sender and th
 | `allowed` | An entry of your [allow lists](../mail/lists.md) matches. |
 | `role` | The recipient is a role address, such as `postmaster@`. |
 | `provider` | The client belongs to a known mail provider. |
+| `member` | The client is another member of the cluster, such as a backup MX. |
 | `unsuspicious` | Only suspicious clients are greylisted, and this client is not suspicious. |
 | `spf` | The mail is exempt because of its [SPF result](../mail/greylisting.md#spf). |
 | the code of an error | This error has kept the cluster from deciding. |

@@ -24,6 +24,7 @@ NODES = [b"node-one", b"node-two", b"another\0"]
 PAUSES_MS = [0, 1, 1_000, 30_000, 60_000, 180_000, 3_600_000]
 SETTINGS = {
     "delay": [60, 600, None],
+    "training": [True, None],
     "auto_allow": [0, 1, 2, 3, None],
     "access_line_delay": [900, None],
     "window": [7_200, None],

@@ -15,7 +15,6 @@ import raftcluster
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import malloc, supervision
 from raftcluster.internal.background import Background
-from raftcluster.mail.policy.member_addresses import MemberAddressWatcher
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.mail.quarantine.receiver import LmtpReceiver
 from raftcluster.node.alarms.health import NodeHealth
@@ -92,7 +91,6 @@ def open_with_all_parts(folder: Path, ports: list[int], running: ExitStack) -> r
     node.config.local.set("local/maillog/export", f"tcp://127.0.0.1:{ports[3]}")
     with node.supervision.adopting():  # A dedicated `Service` would also change this process's malloc.
         running.callback(malloc.Trimmer().close)
-        running.callback(MemberAddressWatcher(list, lambda addresses: None).close)
     return node
 
 

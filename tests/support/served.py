@@ -161,14 +161,15 @@ class Patient(Served):
 
 
 class Downgradable(Served):
-    """A node that does not ask for paced expiry. So a release can take its place, as in the middle of an upgrade."""
+    """A node that asks for no new feature. So a release can take its place, as in the middle of an upgrade."""
 
     def command(self) -> list[str]:
         words = super().command()
         if self.code == ROOT:
             hold_back = (
                 "from raftcluster.mail.greylist.machine.features import FEATURES; "
-                "FEATURES.by_default.remove('raftcluster.greylist-paced-expiry')"
+                "FEATURES.by_default.remove('raftcluster.greylist-paced-expiry'); "
+                "FEATURES.by_default.remove('raftcluster.greylist-training')"
             )
             words[3] = words[3].replace("; runpy.", f"; {hold_back}; runpy.")
         return words

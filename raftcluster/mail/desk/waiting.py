@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
+from raftcluster.mail.greylist.addresses import plain_address
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.lists.index import ALLOWED, LISTED, SILENT
+from raftcluster.mail.greylist.lists.helped import helped_comment, helped_networks
+from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, triplet_of
+from raftcluster.mail.greylist.wait_states import count_deferrals
 from raftcluster.mail.text import printable
 
 DESK_ALLOW_SECONDS: Final = 86_400
 """A sender that was let through stays allowed for a day, since mail servers retry within hours."""
+
+_LET_THROUGH: Final = "Sender is let through"
 
 
 class WaitingMail:
@@ -25,58 +28,95 @@ class WaitingMail:
 
     def __init__(self, greylist: Greylist) -> None:
         self._greylist = greylist
+        self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
 
     def row(self, key: bytes, packed: bytes) -> Row | None:
-        """Return the row for a stored record, or `None` if the desk says nothing of it."""
+        """Return the row for a stored record, or `None` if the desk says nothing of it.
+
+        `passed` is the time at which the mail has passed, or 0 while it waits. Mail that has passed without a wait has
+        only `mail` and `time`, because it may be the retry of mail that has waited under another record.
+        """
         record = Record.unpack(packed)
         if (triplet := triplet_of(record.triplet)) is None or triplet.network == ANY_NETWORK:
             return None
-        row: Row = {"mail": key_of(triplet.sender + b"\0" + triplet.recipient).hex(), "time": record.last}
-        if not record.passed:
-            return {**row, **self._waiting_row(record, triplet), "key": key.hex(), "passed": 0}
-        # The retry may have come from another network.
-        return row if time.time() - record.last / 1000 < self._greylist.settings().window else None
-
-    def _waiting_row(self, record: Record, triplet: Triplet) -> Row:
-        rule = self._rule(triplet)
+        if (state := self._states.of(record)) is None:
+            return None
+        envelope = plain_address(triplet.sender) + b"\0" + plain_address(triplet.recipient)
+        row: Row = {"mail": key_of(envelope).hex(), "time": record.last}
+        if not state.has_waited:
+            return row
+        if not state.is_waiting:
+            words = "Waited, and has passed"
+        elif record.passed:
+            words = _LET_THROUGH
+        elif self._is_listed(triplet):
+            words = "Must wait, by the administrator’s rule"
+        else:
+            words = ""
         return {
+            **row,
             **{name: printable(part) for name, part in triplet._asdict().items()},
-            "attempts": sum(deferred for _, deferred, _ in record.counters),
-            "state": {ALLOWED: "Sender is let through", LISTED: "Must wait, by the administrator’s rule"}.get(rule, ""),
-            "is_done": rule == ALLOWED,
+            "key": key.hex(),
+            "attempts": count_deferrals(record),
+            "passed": 0 if state.is_waiting else record.last,
+            "state": words,
+            "is_done": record.passed or not state.is_waiting,
         }
 
-    def _rule(self, triplet: Triplet) -> str:
-        client = printable(triplet.network).partition("/")[0]
-        with suppress(Rejected):  # One imported record with another kind of network must not end a search.
-            return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule
-        return SILENT
-
     def let_through(self, author: str, key: str) -> Row:
-        """Let the mail of the row with this `key` pass at its next attempt."""
-        # A scan begins behind `after`, and a key's beginning comes just before the key.
-        rows = self._greylist.records.page(after=key[:-2])["rows"]
-        triplet = next((triplet_of(Record.unpack(row).triplet) for each, row in rows if each.hex() == key), None)
-        if triplet is None or triplet.network == ANY_NETWORK:
-            raise Declined("This mail is no longer waiting. Search again.")
-        if self._rule(triplet) not in (ALLOWED, LISTED):
-            self._allow(
-                _sender_pattern(triplet.sender), author, f"help desk: mail to {printable(triplet.recipient):.100}"
-            )
-        if self._rule(triplet) == LISTED:
-            raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
+        """Make the triplet of the row with this `key` known, and allow its sender for a day."""
+        record, triplet = self._find_waiting(key)
+        if not record.passed:
+            if self._is_listed(triplet):
+                raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
+            reason = f"help desk: mail to {printable(triplet.recipient):.100}"
+            is_audited = self._allow(triplet, author, reason)
+            why = None if is_audited else (f"a pass for {printable(triplet.sender):.100}", author, reason)
+            self._states.make_known(bytes.fromhex(key), record, why, DESK_CHANGE_SECONDS)
         return {
-            "state": "Sender is let through",
+            "state": _LET_THROUGH,
             "text": "The mail arrives when the sender’s server tries again, usually within an hour.",
         }
 
-    def _allow(self, sender: str, author: str, reason: str) -> None:
-        add = partial(self._greylist.lists.add, lifetime=DESK_ALLOW_SECONDS, deadline=DESK_CHANGE_SECONDS)
+    def _find_waiting(self, key: str) -> tuple[Record, Triplet]:
+        with suppress(ValueError):
+            record = self._states.find(bytes.fromhex(key))
+            if record and (triplet := triplet_of(record.triplet)):
+                state = self._states.of(record)
+                if state and state.is_waiting:
+                    return record, triplet
+        raise Declined("This mail is no longer waiting. Search again.")
+
+    def _is_listed(self, triplet: Triplet) -> bool:
+        """Return True if an entry enforces the wait. A record has only the network, and not the name, of its client."""
+        client = printable(triplet.network).partition("/")[0]
+        with suppress(Rejected):  # One imported record with another kind of network must not end a search.
+            return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule == LISTED
+        return False
+
+    def _allow(self, triplet: Triplet, author: str, reason: str) -> bool:
+        """Add or renew the desk's entry for the sender. Return False if somebody else's entry is in its place."""
+        lists = self._greylist.lists
+        pattern = _sender_pattern(triplet.sender)
+        earlier = [entry for entry in lists.index().helped.entries(triplet.sender) if entry.pattern == pattern]
+        networks = [network for entry in earlier for network in helped_networks(entry)]
         try:
-            add(ALLOW, SENDER, sender, comment="help desk", author=author, reason=reason)
+            lists.add(
+                ALLOW,
+                SENDER,
+                pattern,
+                comment=helped_comment([printable(triplet.network), *networks]),
+                author=author,
+                reason=reason,
+                lifetime=DESK_ALLOW_SECONDS,
+                replace=bool(earlier),
+                deadline=DESK_CHANGE_SECONDS,
+            )
         except Rejected as error:
-            if error.code != "entry-exists":  # A colleague was quicker.
+            if error.code != "entry-exists":
                 raise
+            return False
+        return True
 
 
 def _sender_pattern(sender: bytes) -> str:

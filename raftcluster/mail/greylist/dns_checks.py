@@ -24,13 +24,13 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from itertools import groupby
 from queue import SimpleQueue
-from typing import Final
+from typing import Final, Protocol
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits as core_limits
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.client_names import is_access_line, is_rented_host
-from raftcluster.mail.greylist.decider import Decider, OnVerdict, seconds_until
+from raftcluster.mail.greylist.decider import OnVerdict, seconds_until
 from raftcluster.mail.greylist.dns.facts import ClientAddress, ConditionalExemption, DnsFacts, DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_address, packed_address
 from raftcluster.mail.greylist.dns.service import Lookups
@@ -56,14 +56,28 @@ CORRESPONDENT: Final = "correspondent"
 _PASSED: Final = Verdict(action=PASS, reason=SPF)
 
 
+class Deciding(Protocol):
+    """Decides by the records. This is the `Decider`, or a `DryRun`."""
+
+    def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None: ...
+    def submit_many(self, checks: Sequence[tuple[CheckRequest, OnVerdict]], end: float) -> None: ...
+
+
 class DnsChecks:
     """Adds DNS look-ups before and after the decision of the `Decider`.
 
     Any thread may call it. Each `end` is a moment of `time.monotonic()`.
     """
 
-    def __init__(self, lookups: Lookups, decider: Decider, exempt: Callable[[str], Verdict]) -> None:
-        """`exempt` makes the verdict for a reason."""
+    def __init__(
+        self,
+        lookups: Lookups,
+        decider: Deciding,
+        exempt: Callable[[str], Verdict],
+        on_facts: Callable[[DnsFacts], None] = lambda facts: None,
+    ) -> None:
+        """`exempt` makes the verdict for a reason. `on_facts` is told each answer of DNS that a check uses."""
+        self._on_facts = on_facts
         self.lookups = lookups
         self._decider = decider
         self._exempt = exempt
@@ -96,6 +110,7 @@ class DnsChecks:
             return
 
         def on_facts(facts: DnsFacts) -> None:
+            self._on_facts(facts)
             if objection(facts):
                 self._submit_with_others(request, partial(self._review_correspondent, request, on_verdict, end), end)
             else:
@@ -120,7 +135,7 @@ class DnsChecks:
         for mail in mails:
             pool: str | None = ""
             try:
-                if domain := _spf_sender(mail)[1]:
+                if domain := spf_sender(mail)[1]:
                     spf = known_spf(domain, packed_address(mail.client))
                     if spf is None:
                         pool = None
@@ -158,7 +173,7 @@ class DnsChecks:
         If both are wanted, the block lists are asked only if SPF can be looked up.
         """
         nameservers = self.lookups.nameservers
-        local, domain = _spf_sender(mail) if spf and settings.spf != "off" else ("", "")
+        local, domain = spf_sender(mail) if spf and settings.spf != "off" else ("", "")
         zones = settings.dnsbl_zones() if dnsbl else []
         if not (domain and nameservers.may_ask_for(domain) if spf else zones):
             return None
@@ -181,6 +196,7 @@ class DnsChecks:
         question = self.question_about_correspondent(request.current.settings, request.mail) if is_open else None
 
         def on_facts(facts: DnsFacts) -> None:
+            self._on_facts(facts)
             if objection(facts):
                 repetition = request.repeated(request.mail)
                 repetition.require_wait()
@@ -233,6 +249,7 @@ class DnsChecks:
             self._repeat(request.repeated(mail._replace(pool=pool, spf_pass=is_vouched)), then, until)
 
         def on_facts(facts: DnsFacts) -> None:
+            self._on_facts(facts)
             if facts.spf.result != "pass":
                 on_final(deferral, None)
                 return
@@ -360,7 +377,7 @@ def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress
     return address if nameservers.may_ask_about(address) else None
 
 
-def _spf_sender(mail: Mail) -> tuple[str, str]:
+def spf_sender(mail: Mail) -> tuple[str, str]:
     """Return the local part and the ASCII domain of the address that SPF checks (RFC 7208, 2.4).
 
     Both are empty if the address has no domain.

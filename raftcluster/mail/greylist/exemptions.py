@@ -14,12 +14,14 @@ from raftcluster.mail.greylist.machine.settings import Settings
 
 ROLE: Final = "role"
 PROVIDER: Final = "provider"
+MEMBER: Final = "member"
 SPF: Final = "spf"
 UNSUSPICIOUS: Final = "unsuspicious"
 
 EXPLANATIONS: Final = {
     ROLE: "the recipient is a role address (setting exempt_roles)",
     PROVIDER: "the client's verified name is a large provider's (setting exempt_providers)",
+    MEMBER: "the client is another member of the cluster",
     SPF: "the SPF record of the sender's domain names the client (setting skip_spf)",
     UNSUSPICIOUS: "only suspicious clients are greylisted (setting clients)",
 }

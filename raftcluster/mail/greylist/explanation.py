@@ -6,27 +6,36 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.exemptions import EXPLANATIONS
 from raftcluster.mail.greylist.inherited_records import INHERITED, inherited_keys, read_inherited
-from raftcluster.mail.greylist.lists.index import ALLOWED, LISTED, NOT_OPTED_IN, OPTED_OUT, SILENT, Ruling
+from raftcluster.mail.greylist.lists.index import ALLOWED, NOT_OPTED_IN, OPTED_OUT
 from raftcluster.mail.greylist.local_records import Own, living_client, living_record, living_related
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
 from raftcluster.mail.greylist.machine.record import node_text
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, decide
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.wait_states import ENDED
 
 _EXEMPTIONS: Final = {
+    **EXPLANATIONS,
     ALLOWED: "the lists allow it",
     OPTED_OUT: "the recipient has opted out",
     NOT_OPTED_IN: "the recipient has not opted in, and only those who have are greylisted",
 }
 
 
-def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
-    """Explain the verdict that a check of this triplet would get at `now`. Call this inside a `Host.query`.
+def as_exempt(explanation: dict[str, Value], reason: str) -> dict[str, Value]:
+    """Return the explanation for a mail that is exempt for this reason, whatever its records say."""
+    verdict = {"action": PASS, "rule": reason, "text": f"no wait: {_EXEMPTIONS[reason]}", "seconds_left": 0}
+    return {**explanation, **verdict, "passes_at_ms": explanation["cluster_time_ms"]}
 
-    `ruling` is the answer of the lists. `own` has the node's own records, if it decides by them. In the result, keys
-    that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
+
+def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
+    """Explain the verdict that the records give a request at `now`. Call this inside a `Host.query`.
+
+    `own` has the node's own records, if it decides by them. In the result, keys that end in `_ms` are cluster time, and
+    keys that end in `_seconds` are durations.
     """
     current = request.current
     settings = current.settings
@@ -67,25 +76,18 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
         text += " (from another host of the sender's pool, or in another spelling)"
     elif kind == FORMER:
         text += " (under a former network width)"
-    if ruling.rule not in (SILENT, LISTED):
-        action = PASS
-        left = 0
-        rule = ruling.rule
-        text = f"no wait: {_EXEMPTIONS[ruling.rule]}"
-    elif read_inherited(request, inherited_keys(settings, request.mail, now, request.may_be_allowed), tables, now):
+    if read_inherited(request, inherited_keys(settings, request.mail, now, request.may_be_allowed), tables, now):
         action = PASS
         left = 0
         rule = INHERITED.reason
         text = "no wait: the previous greylister knew it"
-    elif ruling.rule == SILENT and known is not None and is_allowed:
+    elif (request.hinted if current.replicate else request.may_be_allowed) and known is not None and is_allowed:
         action = PASS
         left = 0
         rule = "client"
         text = (
             f"no wait: {known.passes} triplets of this client have passed after one, {settings.auto_allow} are enough"
         )
-    if ruling.entry is not None:
-        text += f" (entry: {ruling.entry.effect} {ruling.entry.kind} {ruling.entry.pattern})"
     if settings.training and action == DEFER:
         action = PASS
         text = f"{text}; in training it passes all the same"
@@ -106,8 +108,8 @@ def explain(request: CheckRequest, ruling: Ruling, own: Own, tables: ReadTables,
         "seen_by": [
             {"node": node_text(node), "deferred": deferred, "passed": passes}
             for node, deferred, passes in (record.counters if record else ())
+            if node != ENDED
         ],
-        "lists": ruling.rule,
         "client": {
             "allowed": is_allowed,
             "passes": known.passes if known else 0,

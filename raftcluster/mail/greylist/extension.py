@@ -22,6 +22,7 @@ from raftcluster.mail.greylist.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
+from raftcluster.mail.greylist.member_addresses import MemberAddressWatcher
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.rewind import rewind_greylist
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
@@ -88,10 +89,15 @@ class GreylistExtension(Extension, Rewindable):
         self._parts.callback(self._first_settings.close)
         self._idle_expiry = IdleExpiry(host, self._machine.gate)
         self._parts.callback(self._idle_expiry.close)
+        self._wait_endings = self.greylist._wait_endings  # noqa: SLF001 - It is no part of the public API.
+        self._members = MemberAddressWatcher(context, self.greylist._exempt_members)  # noqa: SLF001
+        self._parts.callback(self._members.close)
 
     def start(self) -> None:
         self._first_settings.start()
         self._idle_expiry.start()
+        self._wait_endings.start()
+        self._members.start()
         self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
     def wait_ready(self, seconds: float) -> None:
@@ -102,10 +108,12 @@ class GreylistExtension(Extension, Rewindable):
 
     def _on_decided(self, mail: Mail, verdict: Verdict, source: str) -> None:
         self.activity.add(mail, verdict)
+        self._wait_endings.add((mail,), (verdict,))
         self._log.decided(mail, verdict, source)
 
     def _on_decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
         self.activity.add_many(mails, verdicts)
+        self._wait_endings.add(mails, verdicts)
         self._log.decided_many(mails, verdicts, source)
 
     def warnings(self) -> Sequence[str]:

@@ -27,8 +27,8 @@ class Verdict:
     as `known` afterwards. Mail also passes if its network is allowed (`client`), if other mail of the sender has passed
     (`sender`), if the recipient has written to the sender (`correspondent`), or if the previous greylister knew it
     (`inherited`). Exempt mail has one of the reasons `authenticated`, `opted-out`, `not-opted-in`, `allowed`, `role`,
-    `provider`, `unsuspicious` and `spf`. If neither the cluster nor the node's own table has decided, the reason is the
-    code of the error that prevented it.
+    `provider`, `member`, `unsuspicious` and `spf`. If neither the cluster nor the node's own table has decided, the
+    reason is the code of the error that prevented it.
     """
     seconds_left: int = 0
     """The rest of the wait in seconds, rounded up. It is 0 when the mail passes, except by `training`."""

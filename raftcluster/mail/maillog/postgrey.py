@@ -22,7 +22,7 @@ _WORD_CHARACTERS: Final = 320  # the longest address; four of them fit in a sysl
 _REASONS: Final = {
     **dict.fromkeys(("known", "waited"), "triplet found"),
     **dict.fromkeys(("client", "sender"), "client AWL"),
-    **dict.fromkeys(("allowed", "provider"), "client whitelist"),
+    **dict.fromkeys(("allowed", "provider", "member"), "client whitelist"),
     **dict.fromkeys(("opted-out", "not-opted-in", "role"), "recipient whitelist"),
 }
 """Reasons for which postgrey has no word keep their own."""

@@ -12,7 +12,6 @@ from raftcluster import native
 from raftcluster.extension import Extension, Histogram, Metric, NodeContext
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy import limits
-from raftcluster.mail.policy.member_addresses import MemberAddressWatcher
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
@@ -48,7 +47,6 @@ class PolicyExtension(Extension):
 
     def open(self, context: NodeContext) -> None:
         self._is_arbiter = context.node.is_arbiter
-        self._context = context
 
     @contextmanager
     def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:
@@ -64,15 +62,9 @@ class PolicyExtension(Extension):
             greylist, self.settings.address, deadline=self.settings.deadline, connections=_most_connections()
         )
         server.start()
-        members = MemberAddressWatcher(self._other_hosts, server.exempt)
-        with closing(server), closing(members):
-            self._context.host.on_apply("cluster", lambda index: members.wake())
-            members.start()
+        with closing(server):
             self.server = server
             yield
-
-    def _other_hosts(self) -> list[str]:
-        return [each.host for each in self._context.node.members.list() if each.node_id != self._context.host.id]
 
     def status(self) -> Mapping[str, Any]:
         if self.server is None:

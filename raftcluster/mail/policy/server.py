@@ -80,8 +80,6 @@ NOT_AT_RCPT: Final = (
     "put check_policy_service into smtpd_recipient_restrictions"
 )
 
-_CLIENT: Final = attrgetter("client")
-
 _Answers = Sequence[Verdict | RaftclusterError | None]
 """None stands for the end of the deadline."""
 
@@ -130,7 +128,6 @@ class PolicyServer:
         self.total_duration = 0.0
         self.asked_at = 0.0
         """The time of the last request in seconds since the epoch, or 0 if there was none."""
-        self._exempt: frozenset[str] = frozenset()
         self._problems = QuietLog(log)
         self._has_seen_rcpt = False
         self._other_state = ""
@@ -171,10 +168,6 @@ class PolicyServer:
     def postfix_line(self) -> str:
         """The restriction for Postfix's main.cf."""
         return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
-
-    def exempt(self, clients: frozenset[str]) -> None:
-        """From now on, have no opinion about the mail from these addresses. Any thread may call this."""
-        self._exempt = clients
 
     def stats(self) -> dict[str, int]:
         """Return the number of current connections, and the counters since the start.
@@ -228,8 +221,6 @@ class PolicyServer:
         if self._checks:
             checks, self._checks = self._checks, {}
             self.asked_at = time.time()
-            if self._exempt and not self._exempt.isdisjoint(map(_CLIENT, checks.values())):
-                self._answer_exempt(checks)
             if self._queued:
                 self._submit_queued(checks)
             if checks:
@@ -267,15 +258,6 @@ class PolicyServer:
         elif not self._has_seen_rcpt:
             self._note_state(request.get("protocol_state", ""))
         return NO_OPINION
-
-    def _answer_exempt(self, checks: dict[PolicyConnection, Mail]) -> None:
-        """Answer the checks of exempt clients, and take them out."""
-        for connection in [each for each, mail in checks.items() if mail.client in self._exempt]:
-            del checks[connection]
-            self._counts.update(("requests", "no_opinion"))
-            if connection in self._connections:
-                connection.answer(NO_OPINION, time.monotonic())
-                self._poller.unflushed.add(connection)
 
     def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
         """Submit the checks that have waited behind others with the time that they have left, and take them out."""

@@ -28,6 +28,7 @@ REASONS: Final = {
     "not-opted-in": "the recipient has not opted in",
     "spf": "SPF passed",
     "provider": "it comes from a large provider",
+    "member": "it comes from another member",
     "role": "it is for a role address",
     "unsuspicious": "the client is not suspicious",
     "training": "it would have been deferred",

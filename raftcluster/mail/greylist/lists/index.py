@@ -12,6 +12,7 @@ from raftcluster import codec
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet
 from raftcluster.mail.greylist.lists.file_tables import ListFile
+from raftcluster.mail.greylist.lists.helped import HelpedSenders
 from raftcluster.mail.greylist.lists.networks import BITS, by_prefix
 from raftcluster.mail.greylist.lists.patterns import NUMBERS, covering_addresses, to_ascii, to_number
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
@@ -131,6 +132,7 @@ class ListIndex:
         self._name = names.find_name
         self.has_names = not names.is_empty
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
+        self.helped = HelpedSenders(alive)
         self.has_senders = not self._senders.is_empty
         self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
@@ -166,7 +168,7 @@ class ListIndex:
                 if len(self._plain_clients) >= LIST_LOOKUPS:
                     self._plain_clients.clear()
                 self._plain_clients[client] = name
-        of_sender = self._senders.find_address(sender)
+        of_sender = self._senders.find_address(sender) or self.helped.find(client, name, sender)
         first = of_client or of_name or of_sender or of_recipient
         if first is None:
             return _NO_RULING
@@ -185,7 +187,7 @@ class ListIndex:
 
     def has_sender(self, sender: bytes) -> bool:
         """Return True if an entry is about a sender in normal form."""
-        return self._senders.find_address(sender) is not None
+        return self._senders.find_address(sender) is not None or bool(self.helped.entries(sender))
 
     def has_recipient(self, recipient: bytes) -> bool:
         """Return True if an entry is about a recipient in normal form, unless it only opts in."""

@@ -29,6 +29,7 @@ cdef packed struct ClientHead:  # clients.ClientRecord
 
 cdef struct CheckTerms:  # batch.terms_of
     uint64_t revision, auto_allow
+    bint training
     int64_t delay, access_line_delay, window, access_line_window, life, access_line_life
     int64_t check_bytes, nodes_max, count_max, passes_max, counted_ms, minute_ms, hour_minutes, day_ms
     uint8_t flags, null_sender, hashed, client, aliased, repeated, access_line
@@ -205,6 +206,8 @@ cdef class CheckBatch:
             return None
         cdef bytes own = old if time < best.expires else None
         if own is None:
+            if terms.training and old is not None:  # `with_training_window` may keep the record alive.
+                return None
             best = Standing(0, 0, False)
         elif (<const RecordHead*>data_of(own)).nodes == terms.nodes_max:
             return None
@@ -231,6 +234,8 @@ cdef class CheckBatch:
             if not read_standing(row, &other):
                 return None
             if time >= other.expires:
+                if terms.training:
+                    return None
                 continue
             is_related = True
             if (kind == terms.attempt or kind == terms.former) and not best.passed:

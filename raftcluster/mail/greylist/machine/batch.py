@@ -1,7 +1,7 @@
 """Applies many checks in one call of the C extension, with the same rows and results as `GreylistMachine.apply`.
 
 The batch stops before anything rare, and leaves it to `apply`: a malformed check or row, other settings, a forgotten
-triplet, or a change of the allowed clients.
+triplet, a change of the allowed clients, or an expired record during training.
 """
 
 from __future__ import annotations
@@ -77,6 +77,7 @@ def terms_of(current: SettingsRevision, flags: int) -> dict[str, int]:
     """Return the settings and constants that checks depend on."""
     return {
         "revision": current.revision,
+        "training": current.settings.training,
         "auto_allow": current.auto_allow,
         **current.waits._asdict(),
         **{f"access_line_{name}": value for name, value in current.access_line_waits._asdict().items()},

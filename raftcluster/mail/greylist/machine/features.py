@@ -41,6 +41,7 @@ FEATURES: Final = FeatureTable(
             "greylist setting known_senders",
             *(f"greylist choice known_senders {choice}" for choice in ("address", "domain", "none")),
         ],
+        "raftcluster.greylist-training": ["greylist rule training-window"],
     },
-    by_default=["raftcluster.greylist-paced-expiry", "raftcluster.greylist-senders"],
+    by_default=["raftcluster.greylist-paced-expiry", "raftcluster.greylist-senders", "raftcluster.greylist-training"],
 )

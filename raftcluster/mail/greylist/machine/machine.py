@@ -80,6 +80,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, KEY_BYTES, decide, ne
 from raftcluster.mail.greylist.machine.selection import Selection
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision, Waits, check_names
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, inspect_forgotten
+from raftcluster.mail.greylist.machine.training import with_training_window
 from raftcluster.mail.trail import ACTS
 
 NAME: Final = "greylist"
@@ -215,6 +216,8 @@ class GreylistMachine(GatedMachine):
             tables.put(STATE, _TOTAL + node, _TOTAL_ROW.pack(*total))
         taken = 0
         if expiry.may_have_due(tables, time):
+            if not self.gate.is_hidden("greylist rule", "training-window"):
+                tables = with_training_window(tables, time, read_settings(tables))
             if self.gate.is_hidden("greylist rule", "paced"):
                 taken = expiry.take_due(tables, time, TICK_KEYS + checks + aliases, due)
             else:
@@ -248,6 +251,8 @@ class GreylistMachine(GatedMachine):
             current = self._current = read_settings(tables)
         if revision != current.revision:
             return ["settings", current.revision, current.changes]
+        if current.settings.training and not self.gate.is_hidden("greylist rule", "training-window"):
+            tables = with_training_window(tables, time, current)
         if flags & check.ALIASED and (self._has_aliases or not self.gate.is_hidden("greylist table", ALIASES)):
             self._has_aliases = True
             size = command[-1]

@@ -1,0 +1,56 @@
+"""How the greylist learns during `training`.
+
+Nobody is deferred then, so nobody retries, and a sender's next mail has to stand for its retry. That mail may come long
+after the window. So while the training lasts, a first attempt counts for a week. The stored expiry does not change, and
+a triplet that was seen only once gains nothing from this when the training is over.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar, cast
+
+from raftcluster.machine import ReadTables, Tables
+from raftcluster.mail.greylist.machine.record import HEAD, RECORDS
+from raftcluster.mail.greylist.machine.settings import DAY, SettingsRevision
+
+TRAINING_WINDOW_MS: Final = 8 * DAY * 1000
+"""This is a day more than a week, so that weekly mail is learnt."""
+
+T = TypeVar("T", bound=ReadTables)
+
+
+def with_training_window(tables: T, time: int, current: SettingsRevision) -> T:
+    """Return the tables as checks and expiry see them at `time`. They differ only during training."""
+    if not current.settings.training:
+        return tables
+    return cast(T, _TrainingTables(cast(Tables, tables), time, min(TRAINING_WINDOW_MS, current.waits.life)))
+
+
+class _TrainingTables:
+    """Tables in which a record whose window is over has a longer one."""
+
+    def __init__(self, tables: Tables, time: int, window: int) -> None:
+        self._tables = tables
+        self._time = time
+        self._window = window
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        row = self._tables.get(table, key)
+        if table != RECORDS or row is None:
+            return row
+        first, last, expires, passed, nodes = HEAD.unpack_from(row)
+        is_forgotten = first == expires
+        if passed or is_forgotten or not expires <= self._time < first + self._window:
+            return row
+        return HEAD.pack(first, last, first + self._window, passed, nodes) + row[HEAD.size :]
+
+    def scan(
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000
+    ) -> list[tuple[bytes, bytes]]:
+        return self._tables.scan(table, start, stop, limit)
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        self._tables.put(table, key, value)
+
+    def delete(self, table: str, key: bytes) -> None:
+        self._tables.delete(table, key)

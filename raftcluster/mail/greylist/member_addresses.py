@@ -1,0 +1,53 @@
+"""Keeps the addresses of the other members, whose mail is not greylisted.
+
+A backup MX relays mail that has waited there already. Deferring it again would stop no spam, since a member retries.
+An arbiter relays no mail. Only its hello tells it apart, so a member counts once it has been linked with this node.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from raftcluster.extension import NodeContext
+from raftcluster.internal.background import Background
+from raftcluster.transport import sockets
+
+LOOK_UP_SECONDS: Final = 300.0
+"""The members' names are looked up this often, and after each change of the members."""
+RETRY_SECONDS: Final = 1.0
+"""The node looks this often for the first link with a member."""
+
+
+class MemberAddressWatcher(Background):
+    """Looks the members' hosts up on a thread of its own, and passes their addresses to `on_change`."""
+
+    def __init__(self, context: NodeContext, on_change: Callable[[frozenset[str]], None]) -> None:
+        super().__init__("member-addresses", postpone_seconds=RETRY_SECONDS, close_seconds=1.0)
+        self._context = context
+        self._on_change = on_change
+        self._known: dict[str, list[str]] = {}
+        self._look_up_at = 0.0
+        self._is_mail_host: dict[str, bool] = {}
+        """For the id of each member that has been linked, whether it is no arbiter."""
+        context.host.on_apply("cluster", lambda index: self.wake())
+
+    def _step(self) -> float:
+        others = [member for member in self._context.node.members.list() if member.node_id != self._context.host.id]
+        for peer, link in self._context.links.links().items():
+            self._is_mail_host[peer] = not link.hello.get("arbiter")
+        hosts = {member.host for member in others if self._is_mail_host.get(member.node_id)}
+        if hosts != self._known.keys() or time.monotonic() >= self._look_up_at:
+            self._look_up_at = time.monotonic() + LOOK_UP_SECONDS
+            self._look_up(hosts)
+        if any(member.node_id not in self._is_mail_host for member in others):
+            return RETRY_SECONDS
+        return self._look_up_at - time.monotonic()
+
+    def _look_up(self, hosts: Iterable[str]) -> None:
+        self._known = {host: sockets.addresses(host) or self._known.get(host, []) for host in hosts}
+        found = (each for addresses in self._known.values() for each in addresses)
+        # A member at a loopback address is behind a tunnel, and mail from there may come through any local proxy.
+        self._on_change(frozenset(each for each in found if not ipaddress.ip_address(each).is_loopback))

@@ -1,0 +1,171 @@
+"""Brings the records up to date after mail has passed without a look at them.
+
+Such mail is exempt, comes from an allowed client or a correspondent, or has met an outage. If it had waited before, its
+record would go on saying so. If the help desk has let it through, the greylist would not learn its sender.
+
+The work follows the verdict, so that no check waits for it, and writes only in these two cases.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftcluster.codec import Value
+from raftcluster.errors import Rejected
+from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.host import Host
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.decider import Decider
+from raftcluster.mail.greylist.dns_checks import DnsChecks, spf_pool, spf_sender
+from raftcluster.mail.greylist.exemptions import suspicion
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.index import ALLOWED
+from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.clients import client_key, count_pass, read_client
+from raftcluster.mail.greylist.machine.machine import NAME, read_record
+from raftcluster.mail.greylist.machine.record import Record, node_label
+from raftcluster.mail.greylist.machine.rules import PASS, key_of, pack_triplet
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
+from raftcluster.mail.greylist.wait_states import ends_with_deferral, with_ended_wait
+
+MAX_PASSES: Final = 10_000
+"""This many passes may wait for their turn. Beyond that, the oldest are dropped."""
+PASSES_PER_SECOND: Final = 200
+"""A node looks up at most this many passes a second, so that a flood of exempt mail does not slow other checks."""
+STEP_PASSES: Final = 16
+"""One read looks up this many passes. Checks wait meanwhile."""
+RETRY_INTERVAL: Final = 2.0
+"""Without a quorum, the node tries again at this interval, in seconds."""
+
+_CLOCK_MARGIN_MS: Final = 1_000
+"""The cluster time of a pass is estimated, so a deferral counts as later only if it is later by this much."""
+_NOTHING_TO_NOTE: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
+"""A verdict with one of these reasons is in its record already, or is about mail that never waits."""
+
+
+class _Pass(NamedTuple):
+    mail: Mail
+    reason: str
+    at: float
+    """The moment of `time.monotonic()` at which the mail has passed."""
+
+
+class _LookUp(NamedTuple):
+    request: CheckRequest
+    at: float
+    helped_networks: list[str]
+    is_learnt: bool
+
+
+class WaitEndings(Background):
+    """Takes all verdicts of this node. Any thread may call it."""
+
+    def __init__(self, host: Host, decider: Decider, lists: GreylistLists, dns: DnsChecks | None) -> None:
+        super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)
+        self._host = host
+        self._node = node_label(host.id)
+        self._decider = decider
+        self._lists = lists
+        self._dns = dns
+        self._queue: deque[_Pass] = deque(maxlen=MAX_PASSES)
+        self.is_idle = True
+        """True while the thread waits for a pass."""
+
+    def add(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
+        """Queue the mails that have passed without a look at their records. This never waits."""
+        for mail, verdict in zip(mails, verdicts, strict=True):
+            if verdict.reason not in _NOTHING_TO_NOTE and verdict.action == PASS:
+                self._queue.append(_Pass(mail, verdict.reason, time.monotonic()))
+        if self._queue and self.is_idle:
+            self.is_idle = False
+            self.wake()
+
+    def _step(self) -> float:
+        self.is_idle = not self._queue
+        if not self._queue:  # The queue is read again, because a pass may have come just before the flag was set.
+            return UNTIL_WOKEN
+        passes = [self._queue.popleft() for _ in range(min(STEP_PASSES, len(self._queue)))]
+        try:
+            self._record(passes)
+        except CANNOT_DECIDE:
+            self._queue.extendleft(reversed(passes))
+            raise
+        return len(passes) / PASSES_PER_SECOND
+
+    def _record(self, passes: list[_Pass]) -> None:
+        current = self._decider.fresh_settings()
+        if not current.replicate:
+            return
+        look_ups = []
+        for passed in passes:
+            with suppress(Rejected):  # The policy server lets invalid mail pass.
+                look_ups.append(self._prepare(current, passed))
+        for command in self._host.query(NAME, partial(self._read_commands, look_ups)):
+            self._host.propose(NAME, command)
+
+    def _prepare(self, current: SettingsRevision, passed: _Pass) -> _LookUp:
+        """Do the part of the work that needs no tables, and so can stay off the tick thread."""
+        mail = passed.mail
+        make_request = partial(CheckRequest, self._host.id, self._node, current)
+        # SPF was not asked about most of this mail. To assume its pool is harmless, since an ending changes no verdict.
+        request = make_request(mail._replace(pool=spf_sender(mail)[1].lower(), spf_pass=False))
+        helped = self._lists.index().helped
+        networks = helped.networks(request.sender)
+        if networks and passed.reason == ALLOWED:
+            pool = self._confirmed_pool(current, mail)
+            if pool or helped.has_client(request.sender, mail.client) or not suspicion(mail.client_name, mail.client):
+                return _LookUp(make_request(mail._replace(pool=pool, spf_pass=False)), passed.at, networks, True)
+        return _LookUp(request, passed.at, networks, False)
+
+    def _confirmed_pool(self, current: SettingsRevision, mail: Mail) -> str:
+        if self._dns is None or (question := self._dns.question_after_deferral(current.settings, mail)) is None:
+            return ""
+        return spf_pool(mail, self._dns.facts(question))
+
+    def _read_commands(self, look_ups: list[_LookUp], tables: ReadTables, now: int) -> list[Value]:
+        """Return the commands that bring the records up to date."""
+        rows: dict[str, list[Value]] = {"merge": [], "clients": [], "aliases": []}
+        for look_up in look_ups:
+            passed_at = now - int((time.monotonic() - look_up.at) * 1000)
+            for key in _keys_of_same_mail(look_up, tables):
+                record = read_record(tables, key)
+                if record is not None and now < record.expires and ends_with_deferral(record):
+                    if record.last <= passed_at + _CLOCK_MARGIN_MS:
+                        rows["merge"].append([key, 0, with_ended_wait(record, passed_at).pack()])
+            if look_up.is_learnt:
+                self._learn(look_up.request, tables, passed_at, rows)
+        return [[verb, its_rows] for verb, its_rows in rows.items() if its_rows]
+
+    def _learn(self, request: CheckRequest, tables: ReadTables, now: int, rows: dict[str, list[Value]]) -> None:
+        """Add the rows that the mail would have earned by waiting: its record, its aliases and a pass of its client."""
+        life = request.waits.life
+        known = Record(now, now, now + life, True, ((self._node, 0, 1),), request.triplet)
+        rows["merge"].append([request.key, 0, known.pack()])
+        rows["aliases"] += [[alias, request.key] for alias in earned(request.aliases, passed=True)]
+        # Only mail that has come back counts towards allowing its whole network.
+        record = read_record(tables, request.key)
+        if request.current.auto_allow and record is not None and now < record.expires and ends_with_deferral(record):
+            if client := count_pass(read_client(tables, request.network), request.network, now, life):
+                rows["clients"].append([client_key(request.network), client._replace(sequence=now).pack()])
+
+
+def _keys_of_same_mail(look_up: _LookUp, tables: ReadTables) -> set[bytes]:
+    """Return the keys under which earlier attempts of a mail may be recorded."""
+    request = look_up.request
+    keys = {request.key}
+    for kind, alias in ALIAS.iter_unpack(request.aliases):
+        if kind == FORMER:
+            keys.add(alias)
+        elif kind == ATTEMPT and (key := tables.get(ALIASES, alias)):
+            keys.add(key)
+    for network in look_up.helped_networks:
+        keys.add(key_of(pack_triplet(network.encode(), request.sender, request.recipient)))
+    return keys

@@ -1,0 +1,102 @@
+"""Reads from a record what the mail server was last told about its mail, and lets waiting mail through.
+
+A record shows the verdicts that were taken from it. Three other facts are kept in ways that every release can store:
+
+* Mail that was let through has a record that has passed, but has counted no pass yet.
+* When waiting mail passes without a look at its record, `wait_endings` sets the record's counter `ENDED` to the number
+  of its deferrals. No verdict depends on that counter.
+* A deferral during `training` was a pass. The history of the settings tells when that was on.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftcluster.internal import limits
+from raftcluster.internal.host import Host
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings, read_settings_history
+from raftcluster.mail.greylist.machine.record import Record, join, node_label
+from raftcluster.mail.greylist.machine.rules import KEY_BYTES
+
+ENDED: Final = node_label("exempt")
+"""This label stands among those of the nodes in a record's counters."""
+
+
+def count_deferrals(record: Record) -> int:
+    return sum(deferred for _, deferred, _ in record.counters)
+
+
+def ends_with_deferral(record: Record) -> bool:
+    """Return True if the last attempt that the record has counted is a deferral."""
+    if record.passed and any(passes for node, _, passes in record.counters if node != ENDED):
+        return False
+    ended = sum(passes for node, _, passes in record.counters if node == ENDED)
+    return count_deferrals(record) > ended
+
+
+def with_ended_wait(record: Record, time: int) -> Record:
+    """Return the record after its mail has passed at `time` without a look at it."""
+    return join(record, record._replace(last=time, counters=((ENDED, 0, count_deferrals(record)),)))
+
+
+class WaitState(NamedTuple):
+    """What has become of the mail of a record, at the time of its `last` attempt."""
+
+    is_waiting: bool
+    """True if that attempt was deferred, and False if it has passed."""
+    has_waited: bool
+    """True if it was deferred, or has passed within the window of a deferral."""
+
+
+class WaitStates:
+    """Tells the state of the mail of any host. Any thread but the tick thread may call it."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._revision = -1
+        self._switches: list[tuple[int, bool]] = []
+        """Each change of `training` up to that revision, as its time and the new value, newest first."""
+
+    def find(self, key: bytes) -> Record | None:
+        """Return the record with this key, expired or not."""
+        if len(key) != KEY_BYTES:
+            return None
+        return self._host.query(NAME, lambda tables, _: read_record(tables, key))
+
+    def of(self, record: Record) -> WaitState | None:
+        """Return the state of a record's mail, or None if it has expired or was not tried for a whole window."""
+
+        def read(tables: ReadTables, now: int) -> WaitState | None:
+            window = read_settings(tables).waits.window
+            if now >= min(record.expires, record.last + window):
+                return None
+            if ends_with_deferral(record) and not self._was_training(tables, record.last):
+                return WaitState(is_waiting=True, has_waited=True)
+            was_deferred = count_deferrals(record) > 0 and not self._was_training(tables, record.first)
+            return WaitState(is_waiting=False, has_waited=was_deferred and record.last < record.first + window)
+
+        return self._host.query(NAME, read)
+
+    def make_known(self, key: bytes, record: Record, why: tuple[str, str, str] | None, deadline: float) -> None:
+        """Let the triplet pass from now on. `why` has a description, the author and a reason for the audit trail."""
+        life = self._host.query(NAME, lambda tables, _: read_settings(tables).waits.life)
+        known = record._replace(passed=True, expires=record.last + life)
+        origin = None
+        if why is not None:
+            description, author, reason = why
+            origin = [description, author, self._host.name, reason]
+        self._host.propose(NAME, ["import", [[key, 0, known.pack()]], origin], deadline=deadline)
+
+    def _was_training(self, tables: ReadTables, time: int) -> bool:
+        current = read_settings(tables)
+        if current.revision != self._revision:
+            self._revision = current.revision
+            self._switches = [
+                (changed_at, bool(changes["training"]))
+                for _, changes, _, _, changed_at, _ in read_settings_history(tables, limits.SCAN_ROWS)
+                if "training" in changes
+            ]
+        if not self._switches:  # The last switch may be older than the history.
+            return current.settings.training
+        return next((is_on for changed_at, is_on in self._switches if changed_at <= time), False)
