@@ -1,0 +1,150 @@
+"""Two real nodes with a test's clock, as Postfix and the help desk's page see them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import count
+from typing import Any, NamedTuple
+
+import dns.rcode
+import pytest
+
+from raftcluster.mail.policy.extension import PolicySettings
+from raftcluster.testing import Cluster
+from raftcluster.transport import sockets
+from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.name_server import NameServer
+from tests.support.policy_client import PolicyClient
+
+HOUR = 3_600
+DAY = 24 * HOUR
+LIFE = 14 * DAY
+MEMBER = "198.19.0.2"
+"""Each node takes this for the address of the other one."""
+SPF_TERMS = {
+    "pass": "ip4:198.18.0.0/16 -all",
+    "fail": "ip4:192.0.2.1 -all",
+    "softfail": "ip4:192.0.2.1 ~all",
+    "neutral": "?all",
+    "permerror": "nonsense",
+}
+"""The domain `spf-RESULT.example` gives this result for the clients in 198.18.0.0/16."""
+SPF_RESULTS = (*SPF_TERMS, "none", "temperror")
+
+
+class Attempt(NamedTuple):
+    client: str
+    name: str
+    sender: str
+    recipient: str
+
+
+class DeskSite:
+    """The argument `at` is the number of the node that is asked."""
+
+    def __init__(self, cluster: Cluster, running: ExitStack) -> None:
+        self.cluster = cluster
+        self.greylist = cluster[0].greylist
+        self._instances = count()
+        self._loop = running.enter_context(asyncio.Runner())
+        self._postfix = []
+        self._routes = []
+        for node in cluster:
+            extensions: dict[str, Any] = {extension.name: extension for extension in node.extensions}
+            policy = extensions["policy"]
+            policy.settings = PolicySettings("inet:127.0.0.1:0", PATIENCE_SECONDS)
+            running.enter_context(policy.serving(lambda: None))
+            self._postfix.append(running.enter_context(PolicyClient(policy.server.address)))
+            self._routes.append(extensions["desk"].routes())
+
+    def reset(self, **settings: Any) -> None:
+        """Let all records expire, empty the lists, and start with these settings."""
+        self.advance(LIFE + DAY)
+        for entry in self.greylist.lists.show()["entries"]:
+            if not entry["expired"]:
+                self.greylist.lists.remove(entry["effect"], entry["kind"], entry["pattern"])
+        self.greylist.configure(dict.fromkeys(self.greylist.settings().values()) | {"life": LIFE} | settings)
+
+    def advance(self, seconds: float) -> None:
+        """Move the clock, without the waits of `Cluster.advance`, which would be most of the cost of a week."""
+        self.cluster._advanced_ms += int(seconds * 1000)
+
+    def _catch_up(self, at: int) -> None:
+        """Wait until the node has applied all that the other one has."""
+        applied = [node._runtime.replica.engine.applied for node in self.cluster]
+        if applied[at] < max(applied):
+            self.cluster[at].propose("greylist", ["sweep"])
+
+    def now(self, at: int = 0) -> int:
+        return self.cluster[at].query("greylist", lambda _, now: now)
+
+    def explain(self, attempt: Attempt, at: int = 0) -> dict[str, Any]:
+        client, name, sender, recipient = attempt
+        self._catch_up(at)
+        return self.cluster[at].greylist.explain(client, sender, recipient, client_name=name)
+
+    def send(self, attempt: Attempt, at: int = 0) -> str:
+        """Return what Postfix is told, `pass` or `defer`."""
+        client, name, sender, recipient = attempt
+        instance = str(next(self._instances))
+        self._catch_up(at)
+        answer = self._postfix[at].ask(
+            client_address=client, client_name=name, sender=sender, recipient=recipient, instance=instance
+        )
+        # The clock must not jump while the node still works on this mail. Releases up to 0.4 have no such work.
+        endings = getattr(self.cluster[at].greylist, "_wait_endings", None)
+        end = time.monotonic() + PATIENCE_SECONDS
+        while endings and not endings.is_idle:
+            assert time.monotonic() < end, "the node has not noted the pass"
+            time.sleep(0.002)
+        return "defer" if answer.startswith("DEFER") else "pass"
+
+    def desk(self, call: str, at: int = 0, **arguments: str) -> Any:
+        self._catch_up(at)
+        route = self._routes[at][f"/desk/{call}"]
+        return json.loads(self._loop.run(route.body("carla", json.dumps(arguments).encode())))
+
+    def search(self, address: str, at: int = 0) -> list[dict[str, Any]]:
+        """Return the rows that the page shows: the latest about each mail, with any later pass."""
+        part = self.desk("waiting", at, address=address)
+        rows = part["mails"]
+        while part["next"]:
+            part = self.desk("waiting", at, address=address, after=part["next"])
+            rows += part["mails"]
+        shown = {}
+        for row in sorted(rows, key=lambda row: (row["time"], "recipient" not in row)):
+            if "recipient" in row:
+                shown[row["mail"]] = {"passed": 0, **row}
+            elif row["mail"] in shown and not shown[row["mail"]]["passed"]:
+                shown[row["mail"]]["passed"] = row["time"]
+        return list(shown.values())
+
+
+def pretend_member_address(patch: pytest.MonkeyPatch) -> None:
+    """Have the greylist, and nothing that connects, find `MEMBER` for a member's host. Loopback is never exempt."""
+    look_up = sockets.addresses
+
+    def addresses(host: str) -> list[str]:
+        return [MEMBER] if threading.current_thread().name == "raftcluster-member-addresses" else look_up(host)
+
+    patch.setattr(sockets, "addresses", addresses)
+
+
+@contextmanager
+def open_site() -> Iterator[DeskSite]:
+    with ExitStack() as running:
+        pretend_member_address(running.enter_context(pytest.MonkeyPatch.context()))
+        names = running.enter_context(NameServer())
+        for result, terms in SPF_TERMS.items():
+            names.spf(f"spf-{result}.example", terms)
+        names.codes["spf-temperror.example"] = dns.rcode.SERVFAIL
+        site = DeskSite(running.enter_context(Cluster(2, replay=False, nameservers=names.address)), running)
+        for at in (0, 1):
+            relayed = Attempt(MEMBER, "unknown", "first@spf-none.example", "first@start.example")
+            eventually(lambda at=at, relayed=relayed: site.send(relayed, at) == "pass")
+        yield site

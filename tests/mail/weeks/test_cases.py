@@ -1,0 +1,176 @@
+"""Single stories about the help desk, members and training, told at one node and checked at the other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftcluster import Mail
+from raftcluster.errors import Rejected
+from raftcluster.testing import Cluster
+from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, Attempt, DeskSite, open_site, pretend_member_address
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL = Attempt("198.18.1.7", "mail.one.com", "boss@spf-none.example", "ann@site.example")
+BOT = {"client": "203.0.113.9", "name": "unknown"}
+
+
+@pytest.fixture(scope="module")
+def shared_site() -> Iterator[DeskSite]:
+    with open_site() as site:
+        yield site
+
+
+@pytest.fixture
+def site(shared_site: DeskSite) -> DeskSite:
+    shared_site.reset()
+    return shared_site
+
+
+def defer_and_click(site: DeskSite, attempt: Attempt) -> str:
+    assert site.send(attempt) == "defer"
+    [row] = site.search(attempt.recipient, at=1)
+    site.desk("let-through", at=1, key=row["key"])
+    site.advance(10)
+    return row["key"]
+
+
+@pytest.mark.parametrize(
+    "retry",
+    [MAIL, MAIL._replace(client="198.18.2.7", name="mail.two.com"), MAIL._replace(recipient="bob@other.example")],
+)
+def test_a_helped_sender_is_known_next_week(site: DeskSite, retry: Attempt) -> None:
+    defer_and_click(site, MAIL)
+    assert site.send(retry) == "pass"
+    site.advance(7 * DAY)
+    assert site.send(retry, at=1) == "pass"
+    assert site.send(retry._replace(recipient=f"new.{retry.recipient}")) == "pass"
+
+
+def test_a_helped_retry_counts_for_its_client(site: DeskSite) -> None:
+    defer_and_click(site, MAIL)
+    site.send(MAIL)
+    assert site.explain(MAIL)["client"]["passes"] == 1
+
+
+def test_a_bot_is_not_learnt_from_a_click(site: DeskSite) -> None:
+    defer_and_click(site, MAIL)
+    site.send(MAIL._replace(**BOT))
+    site.advance(DAY + HOUR)
+    assert site.explain(MAIL._replace(**BOT))["rule"] == "new"
+
+
+@pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7", name="unknown")])
+def test_the_desk_says_when_helped_mail_has_passed(site: DeskSite, retry: Attempt) -> None:
+    key = defer_and_click(site, MAIL)
+    assert [row["passed"] for row in site.search("boss@")] == [0]
+    site.advance(HOUR)
+    site.send(retry)
+    assert [row["passed"] for row in site.search("boss@", at=1)] == [pytest.approx(site.now(), abs=60_000)]
+    with pytest.raises(Rejected, match="no longer waiting"):
+        site.desk("let-through", key=key)
+    site.advance(3 * DAY)
+    site.send(MAIL)
+    assert site.search("boss@") == []
+
+
+def test_mail_of_the_training_has_never_waited(site: DeskSite) -> None:
+    site.greylist.configure({"training": True})
+    site.send(MAIL)
+    site.advance(10)
+    site.greylist.configure({"training": False})
+    assert site.search("boss@", at=1) == []
+
+
+@pytest.mark.parametrize("is_allowed_already", [False, True])
+def test_a_click_works_despite_spf_but_not_for_forgers(site: DeskSite, is_allowed_already: bool) -> None:
+    mail = MAIL._replace(sender="boss@spf-softfail.example")
+    if is_allowed_already:
+        site.greylist.lists.add("allow", "sender", mail.sender)
+    defer_and_click(site, mail)
+    assert site.cluster[1].audit(1)[0].author == "carla"
+    assert site.send(mail._replace(**BOT)) == "defer"
+    assert site.send(mail._replace(client="203.0.114.9", name="mail.forger.com")) == "defer"
+    assert site.send(mail) == "pass"
+
+
+def test_a_click_covers_the_next_identifier_in_the_address(site: DeskSite) -> None:
+    first, second = (
+        MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
+        for letter in "de"
+    )
+    defer_and_click(site, first)
+    assert site.send(second._replace(**BOT)) == "defer"
+    assert site.send(MAIL) == "defer"
+    assert site.greylist.lists.test(second.client, second.sender, second.recipient)["entries"][0]["decides"]
+    assert site.send(second._replace(client="198.18.2.7")) == "pass"
+
+
+def test_a_member_is_exempt_for_every_caller_until_an_entry_says_otherwise(site: DeskSite) -> None:
+    mail = {"client": MEMBER, "sender": MAIL.sender, "recipient": MAIL.recipient}
+    assert site.greylist.explain(**mail)["rule"] == "member"
+    assert site.greylist.check(**mail).reason == "member"
+    assert site.greylist.check_many([Mail(**mail)])[0].reason == "member"
+    assert site.cluster.worker(0).greylist.check(**mail).reason == "member"
+    site.greylist.lists.add("greylist", "client", MEMBER)
+    assert site.send(MAIL._replace(client=MEMBER)) == "defer"
+
+
+def test_an_arbiter_is_not_exempt(monkeypatch: pytest.MonkeyPatch) -> None:
+    pretend_member_address(monkeypatch)
+    with Cluster(2, replay=False) as cluster:
+
+        def rule() -> str:
+            cluster.advance(1)  # Each such change of the cluster's tables makes the nodes look at the members.
+            return cluster[0].greylist.explain(MEMBER, MAIL.sender, MAIL.recipient)["rule"]
+
+        eventually(lambda: rule() == "member")
+        cluster.stop(1)
+        cluster.start(1, arbiter=True)
+        eventually(lambda: rule() == "new")
+
+
+@pytest.mark.parametrize("second", [MAIL, MAIL._replace(client="198.18.2.7")])
+def test_training_learns_who_writes_twice_in_a_week(site: DeskSite, second: Attempt) -> None:
+    site.greylist.configure({"training": True})
+    site.send(MAIL)
+    site.send(MAIL._replace(**BOT))
+    for _ in range(7):
+        site.advance(DAY)
+        site.cluster[0].propose("greylist", ["sweep"])  # Expiry works with each entry of the log.
+    assert site.explain(second)["rule"] == "waited"
+    site.send(second, at=1)
+    site.greylist.configure({"training": False})
+    assert site.send(MAIL._replace(**BOT)) == "defer"
+    site.advance(7 * DAY)
+    assert site.send(MAIL) == "pass"
+
+
+def test_training_does_not_bring_a_forgotten_triplet_back(site: DeskSite) -> None:
+    site.greylist.configure({"training": True})
+    site.send(MAIL)
+    site.greylist.records.forget(client=MAIL.client, sender=MAIL.sender, recipient=MAIL.recipient)
+    site.advance(HOUR)
+    assert site.explain(MAIL)["rule"] == "new"
+
+
+@pytest.mark.parametrize("reason", ["client", "correspondent", "allowed"])
+def test_a_pass_that_needs_no_record_ends_the_wait_of_the_pool(site: DeskSite, reason: str) -> None:
+    retry = MAIL._replace(client="198.18.2.7")
+    other_mail = retry._replace(sender="other@spf-none.example")
+    site.greylist.configure({"auto_allow": 1})
+    site.send(other_mail)
+    site.advance(HOUR)
+    assert site.send(MAIL) == "defer"
+    if reason == "client":
+        site.send(other_mail)
+    elif reason == "correspondent":
+        site.greylist.correspondents.add([(MAIL.recipient, MAIL.sender)])
+    else:
+        site.greylist.lists.add("allow", "client", retry.client)
+    assert site.explain(retry, at=1)["rule"] == reason
+    site.send(retry, at=1)
+    assert [bool(row["passed"]) for row in site.search("boss@")] == [True]
