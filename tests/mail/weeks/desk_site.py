@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import count
@@ -98,10 +97,7 @@ class DeskSite:
         )
         # The clock must not jump while the node still works on this mail. Releases up to 0.4 have no such work.
         endings = getattr(self.cluster[at].greylist, "_wait_endings", None)
-        end = time.monotonic() + PATIENCE_SECONDS
-        while endings and not endings.is_idle:
-            assert time.monotonic() < end, "the node has not noted the pass"
-            time.sleep(0.002)
+        eventually(lambda: endings is None or endings.is_idle)
         return "defer" if answer.startswith("DEFER") else "pass"
 
     def desk(self, call: str, at: int = 0, **arguments: str) -> Any:
