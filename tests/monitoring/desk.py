@@ -57,6 +57,17 @@ def ask(node: Served, **mail: str) -> str:
         return postfix.ask(**mail).split()[0].upper()
 
 
+def pass_after_wait(node: Served, **mail: str) -> None:
+    """Have a mail deferred, and retry it under a short delay until it passes."""
+    greylist = node.client.greylist
+    delay = greylist.settings()["delay"]
+    mail["instance"] = ""  # Within one SMTP transaction, a recipient always gets the same answer.
+    assert ask(node, **mail).startswith("DEFER")
+    greylist.configure({"delay": 1}, deadline=60)
+    eventually(lambda: not ask(node, **mail).startswith("DEFER"))
+    greylist.configure({"delay": delay}, deadline=60)
+
+
 def sign_in(page: Page, web: WebClient, name: str) -> None:
     page.goto(f"{web.url}#token={web.control.web_token(desk=name)['token']}")
     expect(page.get_by_label("Sender or recipient")).to_be_focused()
@@ -124,9 +135,12 @@ def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -
     hold(third.lmtp, "office@school.example", ["ann+school@example.org"], "Parents’ evening on Thursday")
     for node in (first, second):
         ask(node, sender="tickets@railway.example", recipient="ann@example.org", client_address="198.51.100.7")
+    pass_after_wait(first, sender="booking@hotel.example", recipient="ann@example.org", client_address="203.0.113.9")
     page.set_viewport_size({"width": 1100, "height": 600})
     sign_in(page, web, "helpdesk")
-    held, _ = search(page, web, "ann@example.org", 4, 1)
+    held, waiting = search(page, web, "ann@example.org", 4, 2)
+    expect(waiting).to_contain_text(["Waited, and has passed", "Waiting after 2 attempts"])
+    expect(waiting.first.locator("button, input")).to_have_count(0)
     expect(held).to_contain_text(["evening", "WON", "Malware", "Invoice"])
     held.last.get_by_role("button").click()
     expect(held.last).to_contain_text("Released by helpdesk")
