@@ -73,6 +73,10 @@ ON_STREAMS = {
     "stream field form": "refuses the question, and changes nothing; the empty host waits",
     "stream kind quarantine": "is not asked: its hello does not list the kind in `streams`",
     "stream kind desk": "is not asked: its hello does not list the kind in `streams`",
+    "stream field before": "never gets it: it belongs to the kind `desk`",
+    "stream field keys": "never gets it: it belongs to the kind `desk`",
+    "stream field next": "never gets it: it belongs to the kind `desk`",
+    "stream field text": "never gets it: it belongs to the kind `desk`",
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""

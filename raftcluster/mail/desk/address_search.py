@@ -16,7 +16,7 @@ _SAMPLE_BYTES: Final = 16_384
 """This much of a block of the mail log shows which part of a search is the rarest."""
 _VERBATIM: Final = re.compile(rb"[0-9a-z._-]+")
 """These characters of an address are the same in its record and in a line of the mail log."""
-_LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?:\\.[^"\\]*+)*+)')
+_LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\\.[^"\\]*+)*))')
 
 
 class AddressSearch(Selection):

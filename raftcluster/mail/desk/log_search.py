@@ -12,7 +12,7 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog.api import MailLog
-from raftcluster.mail.maillog.backwards import Position, blocks_before
+from raftcluster.mail.maillog.backwards import LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import is_about_wait, parse, time_of
 
 DESK_LOG_SECONDS: Final = 0.4
@@ -27,7 +27,7 @@ class LogStep(NamedTuple):
     """What one step through a mail log has found."""
 
     keys: list[bytes]
-    next: Position | None
+    next: LogPosition | None
     """The search goes on before this position. It is None at the end."""
 
 
@@ -40,7 +40,7 @@ class LogSearch:
         # A wait for these files holds up no check, so it earns no rest.
         self._turns = Turns(DESK_LOG_SHARE, time.thread_time)
 
-    def step(self, search: AddressSearch, stop: Position) -> LogStep:
+    def step(self, search: AddressSearch, stop: LogPosition) -> LogStep:
         """Search the entries before `stop` for a moment. Raises `Unavailable` if there is no log to read."""
         if not self._maillog.settings.enabled:
             raise Unavailable("the mail log is switched off", subject="maillog")
@@ -49,7 +49,7 @@ class LogSearch:
         except OSError as error:
             raise Unavailable(f"the mail log cannot be read: {error.strerror}", subject="maillog") from error
 
-    def _step(self, search: AddressSearch, stop: Position) -> LogStep:
+    def _step(self, search: AddressSearch, stop: LogPosition) -> LogStep:
         settings = self._greylist.settings()
         end = time.monotonic() + DESK_LOG_SECONDS
         waited = set[bytes]()
@@ -62,7 +62,7 @@ class LogSearch:
                     if len(keys) < DESK_LOG_KEYS and (key := _matching_key(search, settings, line)):
                         keys.add(key)
                     if len(waited) == DESK_LOG_KEYS:
-                        return LogStep([*waited, *others], Position(begin.file, begin.offset + offset))
+                        return LogStep([*waited, *others], LogPosition(begin.file, begin.offset + offset))
             oldest = time_of(block)
             if oldest is not None and oldest < time.time() - settings.window:
                 break

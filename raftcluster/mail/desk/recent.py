@@ -26,7 +26,7 @@ from raftcluster.mail.desk.log_search import LogSearch, LogStep
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import RECORDS, Record
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, to_bytes
-from raftcluster.mail.maillog.backwards import END, Position
+from raftcluster.mail.maillog.backwards import END, LogPosition
 from raftcluster.transport.stream import Stream
 
 STREAM: Final = "desk"
@@ -92,13 +92,13 @@ class RecentMail:
             case _:
                 raise FrameError("a malformed request", subject=STREAM)
         try:
-            step = self._own_log.step(search, Position(file, offset))
+            step = self._own_log.step(search, LogPosition(file, offset))
         except Unavailable:
             stream.send(None)
         else:
             stream.send({"keys": step.keys, "next": step.next and list(step.next)})
 
-    def _ask_all(self, search: AddressSearch, stops: dict[str, Position]) -> dict[str, LogStep]:
+    def _ask_all(self, search: AddressSearch, stops: dict[str, LogPosition]) -> dict[str, LogStep]:
         """Ask the members with these ids at the same time, and return the steps of those that can search."""
         steps = {member: LogStep([], stop) for member, stop in stops.items()}  # This stands for a late answer.
 
@@ -116,7 +116,7 @@ class RecentMail:
             thread.join(max(0.0, end - time.monotonic()))
         return steps.copy()  # A late answer must not change the result.
 
-    def _ask(self, member: str, search: AddressSearch, stop: Position) -> LogStep:
+    def _ask(self, member: str, search: AddressSearch, stop: LogPosition) -> LogStep:
         if member == self._node.id:
             return self._own_log.step(search, stop)
         link = self._links.links().get(member)
@@ -125,7 +125,7 @@ class RecentMail:
                 stream.send({"text": to_bytes(search.text), "before": list(stop)})
                 match stream.receive():
                     case {"keys": [*keys], "next": None | [int(), int()] as following} if all(map(_is_key, keys)):
-                        return LogStep(keys, Position(*following) if following else None)
+                        return LogStep(keys, LogPosition(*following) if following else None)
         raise Unavailable("the member cannot search its mail log", subject=member)
 
 
@@ -133,11 +133,11 @@ def _is_key(key: object) -> bool:
     return isinstance(key, bytes) and len(key) == KEY_BYTES
 
 
-def _read_cursor(cursor: str) -> tuple[int, dict[str, Position]]:
+def _read_cursor(cursor: str) -> tuple[int, dict[str, LogPosition]]:
     """Return the number of rounds so far, and the position in each unfinished log by the name of its member."""
     try:
         rounds, stops = codec.unpack(bytes.fromhex(cursor.removeprefix(TABLE_START)))
-        return index(rounds), {name: Position(*map(index, stop)) for name, stop in dict(stops).items()}
+        return index(rounds), {name: LogPosition(*map(index, stop)) for name, stop in dict(stops).items()}
     except (RaftclusterError, TypeError, ValueError):
         raise Rejected(f"{cursor!r:.80} is no place in the mail logs", subject="after") from None
 

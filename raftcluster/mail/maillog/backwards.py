@@ -13,7 +13,7 @@ from raftcluster.mail.maillog.files import MAILLOG_LINE_BYTES, files
 _BLOCK_BYTES: Final = 4 * MAILLOG_LINE_BYTES
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """A place between two lines. It stays valid while the log grows and old files are deleted."""
 
     file: int
@@ -21,11 +21,11 @@ class Position(NamedTuple):
     offset: int
 
 
-END: Final = Position(2**63 - 1, 0)
+END: Final = LogPosition(2**63 - 1, 0)
 """This position is behind every entry."""
 
 
-def blocks_before(folder: Path, stop: Position) -> Iterator[tuple[Position, bytes]]:
+def blocks_before(folder: Path, stop: LogPosition) -> Iterator[tuple[LogPosition, bytes]]:
     """Yield blocks of whole lines before `stop`, each with its beginning, the newest block first. Raises `OSError`."""
     for first, path in reversed(files(folder)):
         if first > stop.file:
@@ -36,7 +36,7 @@ def blocks_before(folder: Path, stop: Position) -> Iterator[tuple[Position, byte
                 end = min(end, stop.offset)
             while end > 0:
                 end, block = _block_before(file, end)
-                yield Position(first, end), block
+                yield LogPosition(first, end), block
 
 
 def _block_before(file: BinaryIO, end: int) -> tuple[int, bytes]:

@@ -12,7 +12,7 @@ import pytest
 
 from raftcluster import Node, Service, codec
 from raftcluster.mail.desk import desk, log_search, recent
-from raftcluster.mail.maillog.backwards import END, Position, blocks_before
+from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import MailLogEntry
 from tests.support.clusters import Cluster
 from tests.support.web_client import WebClient
@@ -125,7 +125,7 @@ def test_a_host_that_is_late_is_asked_again(hosts: TwoHosts, monkeypatch: pytest
     hosts.defer("late@six.example", "al@example.org")
     disk_answers = threading.Event()
 
-    def slow_blocks(folder: Path, stop: Position) -> Iterator[tuple[Position, bytes]]:
+    def slow_blocks(folder: Path, stop: LogPosition) -> Iterator[tuple[LogPosition, bytes]]:
         disk_answers.wait(60)
         return blocks_before(folder, stop)
 
