@@ -6,7 +6,7 @@ grows with every write, and it never shrinks. So before each write, the checkpoi
 * The file has grown by more during the read than it can still grow. So a read gets half of the room, however little
   that is.
 * The reader has stalled, and the file has grown considerably since.
-* The read is on its way to repeat what an earlier one has done: see `_Shortage`.
+* The file grows, and the read is on its way to repeat what an earlier one has done: see `_Shortage`.
 
 The pages are free at once, wherever the reader waits. It gets the error in place of its next chunk, so it cannot take a
 part of the tables for the whole. Time alone ends no read, and neither does a low disk alone.
@@ -179,7 +179,7 @@ class LongReads:
             idle_seconds = time.monotonic() - read.progress_at
             idle_bytes = usage.file_bytes - read.usage_at_progress.file_bytes
             shortage = self._shortage
-            if shortage is not None and room < shortage.grown_bytes and commits > shortage.safe_commits:
+            if shortage and grown_bytes and room < shortage.grown_bytes and commits > shortage.safe_commits:
                 read.end(self._no_room())
             elif grown_bytes > room:
                 self._shortage = _Shortage(grown_bytes, commits // 2)

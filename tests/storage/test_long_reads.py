@@ -175,3 +175,15 @@ def test_the_reader_of_a_dead_process_holds_no_pages(tables: TablesOnDisk) -> No
     subprocess.run([sys.executable, "-c", program, tables.file.parent], check=True)
     tables.rewrite(40)
     assert tables.file.stat().st_size < 2 * MIB
+
+
+def test_a_read_that_does_not_make_the_file_grow_outlasts_an_earlier_shortage(tables: TablesOnDisk) -> None:
+    tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
+    ended = tables.read()
+    tables.rewrite(40)
+    with pytest.raises(StorageFull):
+        next(ended)
+    harmless = tables.read()
+    for _ in range(40):
+        tables.write(pages(1))
+    assert len(list(harmless)) == ROWS
