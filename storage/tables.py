@@ -28,6 +28,7 @@ is consumed, and so it is answered with False.
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -44,7 +45,7 @@ from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, remove_drafts
 from raftcluster.storage.filters import FilterBuilder
 from raftcluster.storage.long_reads import LongReads
-from raftcluster.storage.ports import Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
+from raftcluster.storage.ports import Changes, Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
 from raftcluster.storage.preloader import Preloader
 from raftcluster.storage.rows import RowFinder, sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
@@ -63,6 +64,8 @@ RETRY_SECONDS: Final = 0.1
 """While the disk is full, a write is tried again at this interval."""
 IDLE_SECONDS: Final = 300.0
 """After this long without a burst a table is idle, and its runs are swept even if their generation is not full."""
+SAMPLE_INTERVAL: Final = 30.0
+"""While a table has runs, its bursts are examined at this interval, to see whether they are still scattered."""
 CLOSE_SECONDS: Final = 5.0
 """`close` sweeps the runs of small tables for at most this long. The next process sweeps the rest."""
 RECENT_ROWS: Final = 64
@@ -137,7 +140,7 @@ class LmdbTableStore:
         self._bounds = bounds
         self._opened_at = time.monotonic()
         self._last_burst_at: dict[str, float] = {}
-        """Maps tables to the time of their last burst, by the monotonic clock."""
+        """Maps tables to the monotonic time at which a burst was last found to be scattered."""
         self._sweep_pace = SweepPace(bounds.slice_keys, self._opened_at)
         self._warm_up_pace = WarmUpPace()
         self._key_files = key_files.KeyFiles(path)
@@ -237,6 +240,7 @@ class LmdbTableStore:
             self._is_view_stale = False
             view = self._begin_view()
             if view.reached == self._view.reached:  # Otherwise a `refresh` is about to come.
+                view.first_keys = self._view.first_keys
                 view, self._view = self._view, view
             view.abort()
 
@@ -371,11 +375,8 @@ class LmdbTableStore:
                     handle = open_database(table)
                     found = generations.get(table, ())
                     rows = transaction.stat(handle)["entries"]
-                    is_burst = self._bounds.is_burst(rows, len(changes), unit_keys) and (
-                        bool(found) or runs.is_scattered(transaction, handle, changes, self._bounds.sample_keys)
-                    )
-                    if is_burst:
-                        self._last_burst_at[table] = time.monotonic()
+                    is_burst = self._bounds.is_burst(rows, len(changes), unit_keys)
+                    is_burst = is_burst and self._is_scattered(transaction, table, handle, changes)
                     most = self._most_runs(table, handles, rows) if found or is_burst else 0
                     if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
                         most = max(1, most)
@@ -391,6 +392,17 @@ class LmdbTableStore:
             failpoints.reach("tables.commit.after")
             self._state = self._state._replace(handles=handles, generations=generations, row=row)
         self._sweep_pace.on_unit(due, time.monotonic())
+        return True
+
+    def _is_scattered(self, transaction: Transaction, table: str, handle: Database, changes: Changes) -> bool:
+        """Return True if a burst is scattered. That takes some reads, so a table with runs is only seldom examined."""
+        now = time.monotonic()
+        last_burst_at = self._last_burst_at.get(table, -math.inf)
+        if table in self._state.generations and now - last_burst_at < SAMPLE_INTERVAL:
+            return True
+        if not runs.is_scattered(transaction, handle, changes, self._bounds.sample_keys):
+            return False
+        self._last_burst_at[table] = now
         return True
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:

@@ -86,6 +86,11 @@ class View:
 
         Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
         """
+        self.first_keys: dict[str, bytes] = {}
+        """Maps a table with runs to its first key, once a scan has begun at the table's start.
+
+        The rows that were taken from the head of a queue stay in its runs for long, and a scan would pass them all.
+        """
         self.reached = read_reached(transaction, handles[CHECKPOINT])
         """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
 
@@ -101,8 +106,14 @@ class View:
         if stop is None and self._is_page(table, start, limit):
             return self._page(table, start, limit)
         begin = start[: limits.KEY_BYTES]
-        rows = self.rows(table, begin, behind=begin < start)
+        first_key = self.first_keys.get(table)
+        if first_key is not None and type(start) is bytes and start < first_key:
+            rows = self.rows(table, first_key)
+        else:
+            rows = self.rows(table, begin, behind=begin < start)
         first = list(islice(rows, 1))
+        if first and not start and table in self.generations:
+            self.first_keys[table], _ = first[0]
         self._gaps[table] = bytes(start), first[0][0] if first else None
         rows = chain(first, rows) if first else iter(())
         if stop is not None:

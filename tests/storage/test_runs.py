@@ -652,3 +652,25 @@ def test_pages_are_the_same_wherever_the_last_one_has_ended(written: Written, mo
         start = rows[position][0] + written.chance.choice((b"", b"\0", b"\1"))
         assert written.store.scan("a.one", start, None, limit) == [row for row in rows if row[0] >= start][:limit]
         position = (position + written.chance.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
+
+
+def test_a_queue_passes_its_taken_rows_once_and_does_not_keep_its_runs(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tables, "SAMPLE_INTERVAL", 0.0)
+    store = written.store
+    written.burst(100)
+    last_burst_at = store._last_burst_at["a.one"]
+    rows = sorted(written.rows.items())
+    answers: list[bool] = []
+    store.checkpoint(Unit(9, {"a.one": {key: None for key, _ in rows[:200]}}, b"anchor"), answers.append)
+    eventually(lambda: answers)
+    assert store._last_burst_at["a.one"] == last_burst_at
+
+    store.refresh()
+    assert store.scan("a.one", limit=1) == [rows[200]]
+    starts = set()
+    rows_from = runs.rows_from
+    monkeypatch.setattr(runs, "rows_from", lambda *given, **named: starts.add(given[2]) or rows_from(*given, **named))
+    assert store.scan("a.one", limit=2) == rows[200:202]
+    assert starts == {rows[200][0]}
