@@ -171,7 +171,12 @@ class Desk:
             raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
         if self._greylist.settings().privacy:
             raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {ASK_ADMINISTRATOR}")
-        search = AddressSearch(text)
+        answer = self._search_waiting(AddressSearch(text), after)
+        if not self._greylist.settings().replicate:
+            answer["warning"] = f"New mail is missing, because the setting replicate is off. {ASK_ADMINISTRATOR}"
+        return answer
+
+    def _search_waiting(self, search: AddressSearch, after: str) -> Row:
         begins_in_logs = not after and self._greylist.stats()["records"] > DESK_SMALL_RECORDS
         if begins_in_logs or is_log_cursor(after):
             page = self._recent.page(search, after)

@@ -21,6 +21,8 @@ DESK_ALLOW_SECONDS: Final = 86_400
 """A sender that was let through stays allowed for a day, since mail servers retry within hours."""
 
 _LET_THROUGH: Final = "Sender is let through"
+_ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
+_MAY_WAIT: Final = "If the administrator has a rule for that server, the mail still waits as long as usual."
 
 
 class WaitingMail:
@@ -51,6 +53,8 @@ class WaitingMail:
             words = _LET_THROUGH
         elif self._is_listed(triplet):
             words = "Must wait, by the administrator’s rule"
+        elif printable(triplet.network) in self._greylist.lists.index().helped.networks(triplet.sender):
+            words = _LET_THROUGH
         else:
             words = ""
         return {
@@ -60,7 +64,7 @@ class WaitingMail:
             "attempts": count_deferrals(record),
             "passed": 0 if state.is_waiting else record.last,
             "state": words,
-            "is_done": record.passed or not state.is_waiting,
+            "is_done": words == _LET_THROUGH or not state.is_waiting,
         }
 
     def let_through(self, author: str, key: str) -> Row:
@@ -71,12 +75,15 @@ class WaitingMail:
                 raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
             reason = f"help desk: mail to {printable(triplet.recipient):.100}"
             is_audited = self._allow(triplet, author, reason)
+            if self._greylist.lists.index().may_enforce_wait(printable(triplet.network)):
+                # A known triplet would pass despite such a rule. The entry yields to it, and otherwise lets the mail
+                # pass, which then makes the triplet known.
+                if not is_audited:
+                    raise Declined(f"A rule may make this mail wait. {ASK_ADMINISTRATOR}")
+                return {"state": _LET_THROUGH, "text": f"{_ARRIVES} {_MAY_WAIT}"}
             why = None if is_audited else (f"a pass for {printable(triplet.sender):.100}", author, reason)
             self._states.make_known(bytes.fromhex(key), record, why, DESK_CHANGE_SECONDS)
-        return {
-            "state": _LET_THROUGH,
-            "text": "The mail arrives when the sender’s server tries again, usually within an hour.",
-        }
+        return {"state": _LET_THROUGH, "text": _ARRIVES}
 
     def _find_waiting(self, key: str) -> tuple[Record, Triplet]:
         with suppress(ValueError):

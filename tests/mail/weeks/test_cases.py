@@ -174,3 +174,26 @@ def test_a_pass_that_needs_no_record_ends_the_wait_of_the_pool(site: DeskSite, r
     assert site.explain(retry, at=1)["rule"] == reason
     site.send(retry, at=1)
     assert [bool(row["passed"]) for row in site.search("boss@")] == [True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "pattern", "answer"),
+    [
+        ("client", MAIL.client, "defer"),
+        ("client-name", "one.com", "defer"),
+        ("client", "198.18.1.8", "pass"),
+        ("client-name", "two.com", "pass"),
+    ],
+)
+def test_a_click_yields_to_a_rule_about_the_client_and_to_no_other(site: DeskSite, kind, pattern, answer) -> None:
+    site.greylist.lists.add("greylist", kind, pattern)
+    defer_and_click(site, MAIL)
+    assert site.send(MAIL) == answer
+    site.advance(7 * DAY)
+    assert site.send(MAIL) == answer
+
+
+def test_the_desk_says_that_it_does_not_see_unshared_triplets(site: DeskSite) -> None:
+    site.greylist.configure({"replicate": False})
+    assert "replicate is off" in site.desk("waiting", address="boss@")["warning"]
+    site.greylist.configure({"replicate": None})

@@ -124,6 +124,7 @@ class ListIndex:
         for each in (*files, KeyedEntries(alive)):
             keyed.update(each)
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
+        self._keyed = keyed
         networks = _Networks(keyed)
         self.blocks = networks.blocks
         """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
@@ -180,6 +181,19 @@ class ListIndex:
     def has_client(self, client: str) -> bool:
         """Return True if an entry is about a client. Raises `Rejected`."""
         return self._client(client) is not None
+
+    def may_enforce_wait(self, network: str) -> bool:
+        """Return True if a `greylist` entry may match a client in this network, by its name or a narrower network."""
+        keyed = self._keyed
+        of_names = ("rule", rules.CLIENT_NAME)
+        rows = [*keyed.literals.get(of_names, {}).values(), *keyed.expressions.get(of_names, {}).values()]
+        first, _, length = network.partition("/")
+        version, address = to_number(first)
+        shift = BITS[version] - NUMBERS.get(length, BITS[version])
+        for (entry_version, entry_shift), table in keyed.networks.items():
+            if entry_version == version and entry_shift < shift:
+                rows += [row for prefix, row in table.items() if prefix << entry_shift >> shift == address >> shift]
+        return any(row[0] == rules.GREYLIST for row in rows)
 
     def has_name(self, name: str | None) -> bool:
         """Return True if an entry is about a client's name."""
