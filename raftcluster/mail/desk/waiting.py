@@ -75,9 +75,9 @@ class WaitingMail:
                 raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
             reason = f"help desk: mail to {printable(triplet.recipient):.100}"
             is_audited = self._allow(triplet, author, reason)
-            if self._greylist.lists.index().may_enforce_wait(printable(triplet.network)):
-                # A known triplet would pass despite such a rule. The entry yields to it, and otherwise lets the mail
-                # pass, which then makes the triplet known.
+            if self._greylist.lists.index().has_listed_names():
+                # A record lacks its client's name, and a known triplet would pass despite a rule about that. The entry
+                # yields to such a rule. Otherwise it lets the mail pass, which then makes the triplet known.
                 if not is_audited:
                     raise Declined(f"A rule may make this mail wait. {ASK_ADMINISTRATOR}")
                 return {"state": _LET_THROUGH, "text": f"{_ARRIVES} {_MAY_WAIT}"}
@@ -95,9 +95,11 @@ class WaitingMail:
         raise Declined("This mail is no longer waiting. Search again.")
 
     def _is_listed(self, triplet: Triplet) -> bool:
-        """Return True if an entry enforces the wait. A record has only the network, and not the name, of its client."""
+        """Return True if an entry enforces the wait for any client in the network, which is all that a record has."""
         client = printable(triplet.network).partition("/")[0]
         with suppress(Rejected):  # One imported record with another kind of network must not end a search.
+            if self._greylist.lists.index().has_listed_part(printable(triplet.network)):
+                return True
             return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule == LISTED
         return False
 

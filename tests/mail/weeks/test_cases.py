@@ -179,9 +179,8 @@ def test_a_pass_that_needs_no_record_ends_the_wait_of_the_pool(site: DeskSite, r
 @pytest.mark.parametrize(
     ("kind", "pattern", "answer"),
     [
-        ("client", MAIL.client, "defer"),
         ("client-name", "one.com", "defer"),
-        ("client", "198.18.1.8", "pass"),
+        ("client", "198.18.2.7", "pass"),
         ("client-name", "two.com", "pass"),
     ],
 )
@@ -191,6 +190,12 @@ def test_a_click_yields_to_a_rule_about_the_client_and_to_no_other(site: DeskSit
     assert site.send(MAIL) == answer
     site.advance(7 * DAY)
     assert site.send(MAIL) == answer
+
+
+def test_a_click_is_refused_if_a_rule_names_the_clients_address(site: DeskSite) -> None:
+    site.greylist.lists.add("greylist", "client", MAIL.client)
+    with pytest.raises(Rejected, match="A rule makes this mail wait"):
+        defer_and_click(site, MAIL)
 
 
 def test_the_desk_says_that_it_does_not_see_unshared_triplets(site: DeskSite) -> None:

@@ -7,7 +7,7 @@ those networks passes whatever SPF says. Mail servers may also vary the identifi
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.mail.greylist.addresses import plain_address, service_of
 from raftcluster.mail.greylist.exemptions import suspicion
@@ -58,7 +58,7 @@ class HelpedSenders:
         """Return True if the client is in one of the sender's `networks`."""
         return any(_is_within(client, network) for network in self.networks(sender))
 
-    def find(self, client: str, name: str | None, sender: bytes) -> ListEntry | None:
+    def find(self, client: str, name: str | None, sender: bytes) -> tuple[Any, ...] | None:
         """Return an entry about the sender, unless the client is a stranger that does not look like a mail server."""
         entries = self.entries(sender)
         if entries and (self.has_client(sender, client) or not suspicion(name, client)):

@@ -125,6 +125,8 @@ class ListIndex:
             keyed.update(each)
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         self._keyed = keyed
+        self._with_listed_parts: dict[tuple[int, int], set[int]] = {}
+        """Caches the prefixes for which `has_listed_part` is true, by IP version and number of bits behind them."""
         networks = _Networks(keyed)
         self.blocks = networks.blocks
         """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
@@ -182,18 +184,26 @@ class ListIndex:
         """Return True if an entry is about a client. Raises `Rejected`."""
         return self._client(client) is not None
 
-    def may_enforce_wait(self, network: str) -> bool:
-        """Return True if a `greylist` entry may match a client in this network, by its name or a narrower network."""
-        keyed = self._keyed
+    def has_listed_names(self) -> bool:
+        """Return True if any `greylist` entry is about a client's name."""
         of_names = ("rule", rules.CLIENT_NAME)
-        rows = [*keyed.literals.get(of_names, {}).values(), *keyed.expressions.get(of_names, {}).values()]
+        tables = (self._keyed.literals.get(of_names, {}), self._keyed.expressions.get(of_names, {}))
+        return any(row[0] == rules.GREYLIST for table in tables for row in table.values())
+
+    def has_listed_part(self, network: str) -> bool:
+        """Return True if a `greylist` entry is about a part of this network. Raises `Rejected` if that is invalid."""
         first, _, length = network.partition("/")
         version, address = to_number(first)
         shift = BITS[version] - NUMBERS.get(length, BITS[version])
-        for (entry_version, entry_shift), table in keyed.networks.items():
-            if entry_version == version and entry_shift < shift:
-                rows += [row for prefix, row in table.items() if prefix << entry_shift >> shift == address >> shift]
-        return any(row[0] == rules.GREYLIST for row in rows)
+        if (version, shift) not in self._with_listed_parts:
+            self._with_listed_parts[version, shift] = {
+                prefix >> shift - entry_shift
+                for (entry_version, entry_shift), table in self._keyed.networks.items()
+                if entry_version == version and entry_shift < shift
+                for prefix, row in table.items()
+                if row[0] == rules.GREYLIST
+            }
+        return address >> shift in self._with_listed_parts[version, shift]
 
     def has_name(self, name: str | None) -> bool:
         """Return True if an entry is about a client's name."""
