@@ -12,7 +12,7 @@ from raftcluster.testing import Cluster
 from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, Attempt, DeskSite, open_site, pretend_member_address
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 MAIL = Attempt("198.18.1.7", "mail.one.com", "boss@spf-none.example", "ann@site.example")
 BOT = {"client": "203.0.113.9", "name": "unknown"}

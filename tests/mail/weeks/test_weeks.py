@@ -11,7 +11,7 @@ from tests.mail.weeks.desk_site import open_site
 from tests.mail.weeks.week import Week
 from tests.support.helpers import SEED
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 WEEKS = int(os.environ.get("WEEKS", "10"))
 WEEKS_OF_A_SITE = 25
