@@ -25,6 +25,7 @@ def launch(node: Process, version: Path) -> None:
 def upgrade(node: Process) -> None:
     node.stop()
     launch(node, ROOT)
+    node.do("hold_back_greylist_features")
     node.do("open")
 
 

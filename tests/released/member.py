@@ -226,6 +226,12 @@ class Member:
     def products(self) -> list[str]:
         return [each["product"] for each in sorted(self.node.status()["members"], key=itemgetter("name"))]
 
+    def hold_back_greylist_features(self) -> None:
+        """Enable none of them by default, so that they do not keep a release from starting. Call it before `open`."""
+        from raftcluster.mail.greylist.machine.features import FEATURES
+
+        FEATURES.by_default.clear()
+
     def enabled(self) -> list[str]:
         return [each.name for each in self.node.members.features() if each.enabled]
 
