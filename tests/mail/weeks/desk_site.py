@@ -75,8 +75,9 @@ class DeskSite:
 
     def _catch_up(self, at: int) -> None:
         """Wait until the node has applied all that the other one has."""
-        applied = [node._runtime.replica.engine.applied for node in self.cluster]
-        if applied[at] < max(applied):
+        engines = [node._runtime.replica.engine for node in self.cluster]
+        # A node answers a caller just before it counts the entry as applied, so the commit index must decide.
+        if engines[at].applied < max(engine.commit_index for engine in engines):
             self.cluster[at].propose("greylist", ["sweep"])
 
     def now(self, at: int = 0) -> int:
