@@ -21,7 +21,7 @@ import click
 from raftcluster.assembly.client import Client
 from raftcluster.cli import output
 from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
-from raftcluster.internal.arguments import to_seconds, to_text
+from raftcluster.internal.arguments import spell_address, to_address, to_seconds, to_text, with_brackets
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.progress import occasionally
 
@@ -179,10 +179,14 @@ class Address(_ParamType):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, int]:
         if isinstance(value, tuple):
             return value
-        host, _, port = str(value).strip().rpartition(":")
-        if not host or not (port.isascii() and port.isdigit()) or int(port) > 65_535:
-            self.fail(f"{value!r} is not HOST:PORT", param, ctx)
-        return host.removeprefix("[").removesuffix("]"), int(port)
+        text = with_brackets(str(value))
+        try:
+            address = to_address(text, self.name)
+        except Rejected as error:
+            self.fail(f"{value!r} is not HOST:PORT; {error.remedy}", param, ctx)
+        if text != value:
+            progress(f"warning: {value!r} is read as {text}; write {spell_address(value)}")
+        return address
 
 
 # ---- options

@@ -11,6 +11,7 @@ from weakref import WeakSet
 
 from raftcluster.errors import FrameError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.arguments import host_of
 from raftcluster.transport import handshake
 from raftcluster.transport.handshake import JOIN, MEMBERS, RAFT, SNAPSHOT, STATUS, VERIFY
 from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
@@ -196,7 +197,7 @@ class Acceptor:
 
     def _log_refusal(self, stream: Stream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
-        host = stream.address.rpartition(":")[0] or "?"  # The port is left out, because it differs for each connection.
+        host = host_of(stream.address) or "?"  # The port is left out, because it differs for each connection.
         self._log.note(f"{name} from {host}" if name else host, refused)
 
 

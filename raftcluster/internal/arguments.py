@@ -9,11 +9,14 @@ import re
 import threading
 from collections.abc import Iterable
 from ipaddress import ip_address, summarize_address_range
-from typing import IO, Any, Final
+from typing import IO, Any, Final, NamedTuple
 
 from raftcluster.errors import Rejected
 
-_ADDRESS: Final = re.compile(r"(?:\[([^\s\[\]]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
+_HOST_AND_PORT: Final = re.compile(r"(.*\]|[^:]*):0*([0-9]{1,5})")
+_HOST: Final = re.compile(r"[^\s\[\]]+")
+_SCHEME: Final = re.compile(r"^(inet:|[a-z]+://)")
+_LAST_PORT: Final = 65_535
 _UNITS: Final = {
     word: seconds
     for seconds, words in {
@@ -32,17 +35,85 @@ _LARGEST_COUNT: Final = 2**62
 _LONGEST_WAIT: Final = threading.TIMEOUT_MAX / 2
 
 
-def to_address(given: object, name: str) -> tuple[str, int]:
-    """(host, port) of such a pair, of "host:port" or of "[IPv6]:port". `name` is the parameter's."""
+class WrittenAddress(NamedTuple):
+    """The parts of an address as somebody has written it."""
+
+    host: str
+    port: int | None
+
+
+def to_address(given: object, name: str, default_port: int | None = None) -> tuple[str, int]:
+    """Return the host and the port of such a pair, of "host:port" or of "[IPv6]:port".
+
+    With a `default_port`, a text may leave the port out, and an IPv6 address then needs no brackets. Raises `Rejected`,
+    which names the parameter `name`, and the right spelling if there is one.
+    """
     pair = given
-    if isinstance(given, str) and (found := _ADDRESS.fullmatch(given.strip())):
-        pair = found[1] or found[2], int(found[3])
+    if isinstance(given, str) and (found := split_address(given)):
+        pair = found.host, default_port if found.port is None else found.port
     match pair:
-        case [str(host), int(port), *_] if 0 <= port <= 65_535:  # The address of an IPv6 socket has four parts.
+        case [str(host), int(port), *_] if 0 <= port <= _LAST_PORT:  # The address of an IPv6 socket has four parts.
             return host, port
-    error = invalid(name, given, 'give ("192.0.2.1", 9777), "192.0.2.1:9777" or "[2001:db8::1]:9777"')
+    if isinstance(given, str):
+        remedy = f"write {spell_address(given)}"
+    else:
+        remedy = 'give ("192.0.2.1", 9777), "192.0.2.1:9777" or "[2001:db8::1]:9777"'
+    error = invalid(name, given, remedy)
     error.code = "bad-address"
     raise error
+
+
+def split_address(text: str) -> WrittenAddress | None:
+    """Return the parts of "host", "host:port", "IPv6" or "[IPv6]:port", or None if the text is none of these."""
+    host = text.strip()
+    port = None
+    if found := _HOST_AND_PORT.fullmatch(host):
+        host = found[1]
+        port = int(found[2])
+        if port > _LAST_PORT:
+            return None
+    # The brackets need not be a pair, because the first and the last entry of a list such as [a, b] have only one.
+    host = host.strip("[]")
+    if not _HOST.fullmatch(host) or (":" in host and not is_address(host)):
+        return None
+    return WrittenAddress(host, port)
+
+
+def spell_address(text: str, prefix: str = "") -> str:
+    """Return how the address that `text` probably means is written, for the remedy of an error.
+
+    An ambiguous text gets a spelling for each of its meanings. Each spelling begins with `prefix`.
+    """
+    text = _SCHEME.sub("", text.strip()[:300]).rstrip("/")
+    spellings = []
+    if (found := split_address(with_brackets(text))) and found.port is not None:
+        spellings.append(with_brackets(text))
+    if text.isascii() and text.isdigit():
+        spellings.append(f"HOST:{text}")
+    elif (found := split_address(text)) and found.port is None:
+        spellings.append(f"[{found.host}]:PORT" if ":" in found.host else f"{found.host}:PORT")
+    if not spellings:
+        return f"{prefix}HOST:PORT, with a port up to {_LAST_PORT}, and an IPv6 address in brackets"
+    return " or ".join(prefix + spelling for spelling in spellings)
+
+
+def with_brackets(text: str) -> str:
+    """Return a text that is known to end in a port, with the brackets that its IPv6 address lacks.
+
+    A text such as ::1:9777 is also an address without a port, so `to_address` does not guess. But the status names the
+    members in this way, and the command line and the policy server have been released with that spelling.
+    """
+    host, _, port = text.strip().rpartition(":")
+    host = host.strip("[]")
+    if ":" in host and is_address(host) and port.isdigit():
+        return f"[{host}]:{port}"
+    return text
+
+
+def host_of(address: str) -> str:
+    """Return the host of a "host:port" that a node has written, or "" if the text is no such address."""
+    found = split_address(with_brackets(address))
+    return "" if found is None or found.port is None else found.host
 
 
 def is_address(text: str) -> bool:

@@ -10,6 +10,7 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.reconciler import AddressCache, FirewallReconciler, WantedRules
 from raftcluster.hosts.firewall.table import table_name
+from raftcluster.internal.arguments import host_of
 from raftcluster.internal.host import Host
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.keystore import Keystore
@@ -57,7 +58,7 @@ def firewall_reconciler(
         recorded_hosts = {each.host for each in others}
         return WantedRules(
             members={each.node_id: each.host for each in others},
-            links={peer: _without_port(link.address) for peer, link in links.links().items()},
+            links={peer: host_of(link.address) for peer, link in links.links().items()},
             invited=_invited_hosts(view, invitations),
             former=_former_hosts(directory) | {given_up for given_up, _ in given_up_members(facts, view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
@@ -112,8 +113,3 @@ def _former_hosts(directory: DataDirectory) -> frozenset[str]:
             for _name, host, *_ in statement.members.values():
                 hosts.add(str(host))
     return frozenset(hosts)
-
-
-def _without_port(address: str) -> str:
-    host, _, _ = address.rpartition(":")
-    return host.strip("[]")

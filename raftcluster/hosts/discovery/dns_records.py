@@ -7,11 +7,13 @@ records (RFC 2782) of `_raftcluster._tcp.DOMAIN` name nodes and their ports.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from raftcluster.errors import Refusal, Unavailable
+from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.discovery.candidate import Found, Sighting
 from raftcluster.hosts.discovery.provider import Inquiry
+from raftcluster.internal.arguments import is_address, to_address, with_brackets
 
 if TYPE_CHECKING:
     from dns.resolver import Resolver
@@ -97,16 +99,13 @@ def _resolver(nameservers: tuple[str, ...]) -> Resolver:
 
 
 def _nameserver(text: str) -> Any:
-    import dns.inet
     import dns.nameserver
 
-    if dns.inet.is_address(text):
-        return dns.nameserver.Do53Nameserver(text, DNS_PORT)
-    host, _, port = text.rpartition(":")
-    host = host.removeprefix("[").removesuffix("]")
-    if not dns.inet.is_address(host) or not port.isdigit():
-        raise ValueError(f"{text!r:.80} is no ADDRESS or ADDRESS:PORT")
-    return dns.nameserver.Do53Nameserver(host, int(port))
+    with suppress(Rejected):
+        host, port = to_address(text if is_address(text) else with_brackets(text), "nameserver", DNS_PORT)
+        if is_address(host):
+            return dns.nameserver.Do53Nameserver(host, port)
+    raise ValueError(f"{text!r:.80} is no ADDRESS or ADDRESS:PORT")
 
 
 def _host(name: Any) -> str:

@@ -14,13 +14,13 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.hosts.addresses import is_address, is_host
 from raftcluster.hosts.discovery.candidate import Sighting
+from raftcluster.internal.arguments import spell_address, split_address
 
 NAME: Final = "typed"
 HOSTS: Final = 64
 """The limit per command; a cluster has up to 9 voters."""
 _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]*\$?")
 _WORD: Final = re.compile(r'[^\s,"\u200b\ufeff]+')
-_HOST_PORT: Final = re.compile(r"(\[[^]]*\]|[^:]*)(?::(.*))?", re.DOTALL)
 
 
 class BadHost(Refusal):
@@ -40,26 +40,20 @@ def host(text: str, origin: str = "command line") -> Sighting:
     user, at, name = text.strip().rpartition("@")
     if at and not _USER.fullmatch(user):
         raise invalid(f"{user[:40]!r} is no account")
-    port = None
-    if not is_address(name):
-        match = _HOST_PORT.fullmatch(name)
-        assert match is not None, "the pattern matches every text"
-        name, port = match.groups()
-        if name.startswith("["):
-            name = name[1:-1]
-            if not is_address(name):
-                raise invalid(f"{name[:40]!r} is no address")
-    if port is not None and not (port.isascii() and port.isdigit() and 1 <= int(port[:6]) <= 65_535):
-        raise invalid(f"{port[:40]!r} is no port")
-    number = None if port is None else int(port)
+    found = split_address(name)
+    if found is None:
+        raise invalid(f"write {spell_address(name)}")
+    name, port = found
+    if port == 0:
+        raise invalid("'0' is no port")
     if is_address(name):
-        return Sighting(NAME, origin, addresses=(name,), port=number, user=user)
+        return Sighting(NAME, origin, addresses=(name,), port=port, user=user)
     name = name.lower().removesuffix(".")
     if not is_host(name):
         raise invalid("it is neither a host name nor an address")
     if name.replace(".", "").isdigit():
         raise invalid("it is no address")
-    return Sighting(NAME, origin, name, port=number, user=user)
+    return Sighting(NAME, origin, name, port=port, user=user)
 
 
 def hosts(words: Iterable[str]) -> list[Sighting]:

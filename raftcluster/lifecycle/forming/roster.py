@@ -196,8 +196,11 @@ def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]
     for entry in re.findall(r"""[^\s,;"']+""", text):
         name, _, place = entry.rpartition("=")
         try:
-            host, port = to_address(place, setting) if re.search(r"^[^:]*:[^:]*$|]:", place) else (place, PORT)
-            host = plain_name(host.strip("[]"))
+            host, port = to_address(place, setting, PORT)
+        except Rejected as error:
+            raise invalid(setting, entry, f"{_PEERS}; for this host, {error.remedy}") from None
+        try:
+            host = plain_name(host)
             host = canonical(host) if is_address(host) else host
             name = plain_name(name) or host
             check_name(name)

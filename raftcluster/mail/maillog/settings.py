@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.arguments import is_address, spell_address, with_brackets
 
 PREFIX: Final = "local/maillog/"
 SYSTEM: Final = "system"
@@ -101,11 +102,11 @@ def parse_receiver(export: str) -> tuple[str, tuple[str, int]]:
         parts, port = urlsplit(""), None
     rest = (parts.path, parts.query, parts.fragment, parts.username)
     if parts.scheme not in PORTS or not parts.hostname or any(rest) or port == 0:
-        raise Rejected(
-            f"cannot export to {export!r:.200}",
-            subject="export",
-            remedy="udp://HOST[:PORT], tcp://HOST[:PORT], tls://HOST[:PORT], or system",
-        )
+        remedy = "udp://HOST[:PORT], tcp://HOST[:PORT], tls://HOST[:PORT], or system"
+        scheme, _, place = export.partition("://")
+        if scheme in PORTS and (is_address(place) or with_brackets(place) != place):
+            remedy = f"write {spell_address(place, f'{scheme}://')}"
+        raise Rejected(f"cannot export to {export!r:.200}", subject="export", remedy=remedy)
     return parts.scheme, (parts.hostname, PORTS[parts.scheme] if port is None else port)
 
 

@@ -36,6 +36,7 @@ from typing import Final
 
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.arguments import spell_address, to_address, with_brackets
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.mail.greylist.api import Greylist
@@ -406,10 +407,11 @@ def parse_listen(listen: str) -> tuple[str, int | None]:
     kind, _, rest = listen.partition(":")
     if kind == "unix" and rest.startswith("/"):
         return rest, None
-    host, _, port = rest.rpartition(":")
-    if kind == "inet" and host and port.isascii() and port.isdigit() and int(port) < 65_536:
-        return host.removeprefix("[").removesuffix("]"), int(port)
-    raise Rejected(f"no address to listen at: {listen}", subject=listen, remedy="inet:HOST:PORT or unix:/PATH")
+    if kind == "inet":
+        with contextlib.suppress(Rejected):
+            return to_address(with_brackets(rest), "policy")
+    spelling = "unix:/PATH, with an absolute path" if kind == "unix" or "/" in kind else spell_address(listen, "inet:")
+    raise Rejected(f"{listen!r} is not inet:HOST:PORT or unix:/PATH", subject=listen, remedy=f"write {spelling}")
 
 
 def _refusal(error: OSError, listen: str) -> Refusal:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import host_of, spell_address
 
 Marker = Literal["milter", "content-filter", "client"]
 """Who adds the header that marks a mail: a milter, a filter that hands mail back, or a gateway before this Postfix."""
@@ -44,9 +45,11 @@ class PostfixUse:
     def __post_init__(self) -> None:
         policy = None if (self.policy or "").startswith("unix:") else self.policy
         for name, address in (("policy", policy), ("quarantine", self.quarantine), ("release", self.release)):
-            endpoint = None if address is None else to_endpoint(address)
-            if endpoint is not None and not (endpoint.host and 0 < endpoint.port < 65_536):
-                raise Rejected(f"{address!r} is not HOST:PORT", subject=name, remedy="write it like 127.0.0.1:9779")
+            if address is None:
+                continue
+            endpoint = to_endpoint(address)
+            if not (endpoint.port and host_of(str(endpoint))):
+                raise Rejected(f"{address!r} is not HOST:PORT", subject=name, remedy=f"write {spell_address(address)}")
 
     @classmethod
     def from_status(cls, status: Mapping[str, Any]) -> PostfixUse:
@@ -95,7 +98,10 @@ class Endpoint(NamedTuple):
 
 
 def to_endpoint(address: str) -> Endpoint:
-    """Read `HOST:PORT`, `[HOST]:PORT` or `PORT`, with or without `inet:` before it."""
+    """Read `HOST:PORT`, `[HOST]:PORT` or `PORT`, with or without `inet:` before it.
+
+    This is the syntax of Postfix's files, in which a port may have a name. Unlike `to_address`, it refuses nothing.
+    """
     host, _, port = address.removeprefix("inet:").rpartition(":")
     number = int(port) if port.isascii() and port.isdigit() else _NAMED_PORTS.get(port, 0)
     return Endpoint(host.strip("[]").lower().removeprefix("ipv6:"), number)

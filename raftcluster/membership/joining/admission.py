@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import to_address
+from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.host import Host
 from raftcluster.membership.api import INVITE_SECONDS, Members, emptied_remedy, facts_of
 from raftcluster.membership.audit_trail import attributed
@@ -503,7 +503,7 @@ def generation_progress(view: ClusterView, number: int) -> str:
 
 def peer_host(stream: Stream) -> str:
     """The peer's address without the port, for the audit trail."""
-    return stream.address.rpartition(":")[0].strip("[]")
+    return host_of(stream.address)
 
 
 def _join_message(cluster_id: str, asked: dict[str, Any], nonce: bytes, stream: Stream) -> bytes:

@@ -61,6 +61,7 @@ from raftcluster.membership.records import SCHEMA, rejected
 from raftcluster.membership.tables import check_address, check_name
 from raftcluster.migration import targets
 from raftcluster.storage.directory import DataDirectory, damaged, open_file, read_object, refusals
+from raftcluster.transport import sockets
 from raftcluster.transport.certificates import (
     Token,
     certificate_hash,
@@ -251,7 +252,7 @@ def _proven_root(
 ) -> bytes:
     """Return the `root` that the host at `address` presents, once it is the token's or proves to be its successor."""
     found = certificate_hash(root)
-    where = f"{address[0]}:{address[1]}"
+    where = sockets.text(address)
     if found == token.root_hash:
         progress("the root matches the token")
         return root

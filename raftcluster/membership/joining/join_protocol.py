@@ -31,6 +31,7 @@ from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import ManifestLink
 from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.tables import check_address, expect
+from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER
@@ -211,11 +212,11 @@ def request_chain(
     with closing(dial_untrusted(address, hello, origin=origin)) as stream:
         theirs = stream.greeting["cluster"]
         if theirs == NO_CLUSTER:
-            raise Unavailable(f"{address[0]}:{address[1]} has an empty data directory", subject=stream.address)
+            raise Unavailable(f"{sockets.text(address)} has an empty data directory", subject=stream.address)
         if cluster_id is not None and theirs != cluster_id:
             raise OtherCluster(
-                f"{address[0]}:{address[1]} answers as cluster {theirs!r:.80}, this node is of {cluster_id}",
-                subject=f"{address[0]}:{address[1]}",
+                f"{sockets.text(address)} answers as cluster {theirs!r:.80}, this node is of {cluster_id}",
+                subject=sockets.text(address),
                 remedy="give each cluster of a host a port of its own, or tell the members the right address; "
                 "if this node's cluster was destroyed: raftcluster destroy --tombstone FILE, "
                 "with a file that its other hosts keep in DIR-destroyed",
@@ -227,7 +228,7 @@ def request_chain(
             error = refusal(answer)
             if error.code in (CHAIN_UNKNOWN, CHAIN_BEHIND):
                 raise error
-            raise Unavailable(f"{address[0]}:{address[1]} shows no chain of manifests: {error}", subject=stream.address)
+            raise Unavailable(f"{sockets.text(address)} shows no chain of manifests: {error}", subject=stream.address)
         if not isinstance(answer, dict) or not isinstance(answer.get("chain"), list):
             raise FrameError("the answer is no chain of manifests", subject=stream.address)
         return [ManifestLink.check(values) for values in answer["chain"]]

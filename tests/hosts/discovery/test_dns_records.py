@@ -98,7 +98,7 @@ def test_a_malformed_domain_is_refused(server: str, domain: str) -> None:
         ask(MailExchangers(), server, domain)
 
 
-@pytest.mark.parametrize("server", ["localhost", "127.0.0.1:x", "[::1", ""])
+@pytest.mark.parametrize("server", ["localhost", "127.0.0.1:x", "[::1]x", ""])
 def test_a_malformed_name_server_is_refused(server: str) -> None:
     with pytest.raises(Refusal, match="is no ADDRESS or ADDRESS:PORT"):
         ask(MailExchangers(), server, "example.org")

@@ -43,7 +43,7 @@ def test_a_host_on_the_command_line(
 
 @pytest.mark.parametrize(
     "text",
-    "| -oProxyCommand=x|mx 3|mx3:|mx3:0|mx3:65536|mx3:9999999999|@mx3|a b@mx3|-l@mx3|mx_3..de|[mx3]:1|[::1|1.2.3|"
+    "| -oProxyCommand=x|mx 3|mx3:|mx3:0|mx3:65536|mx3:9999999999|@mx3|a b@mx3|-l@mx3|mx_3..de|[mx:3]:1|[::1]x|1.2.3|"
     "1.2.3.4.5|mx3;ls|"
     f"{'x' * 64}|{'.'.join(['x' * 60] * 5)}|m\u0445.example".split("|"),
 )

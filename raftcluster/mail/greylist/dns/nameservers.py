@@ -11,7 +11,8 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Final, NamedTuple
 
-from raftcluster.internal.arguments import invalid
+from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import invalid, spell_address, to_address, with_brackets
 from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 VARIABLE: Final = "RAFTCLUSTER_NAMESERVERS"
@@ -93,11 +94,10 @@ def _servers_in(path: str, version: object) -> tuple[Server, ...]:
 
 
 def _address(text: str, subject: str) -> Server:
-    with_port = re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", text)
-    host, port = (with_port[1], int(with_port[2])) if with_port else (text, DNS_PORT)
-    try:
-        if 0 < port < 65_536:
-            return str(ip_address(host.strip("[]"))), port
-    except ValueError:
-        pass
+    with suppress(Rejected, ValueError):
+        host, port = to_address(text, subject, DNS_PORT)
+        if port:
+            return str(ip_address(host)), port
+    if with_brackets(text) != text:
+        raise invalid(subject, text, f"write {spell_address(text)}")
     raise invalid(subject, text, "give IP addresses, as in 127.0.0.1 or [::1]:5353, or one of system and none")

@@ -1,0 +1,152 @@
+"""Every place that takes an address reads it in the same way, and an error gives the right spelling."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from ipaddress import IPv6Address
+from typing import Any
+
+import click
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftcluster import PostfixUse, Rejected
+from raftcluster.cli.common import Address
+from raftcluster.hosts.discovery import dns_records, named_hosts
+from raftcluster.internal.arguments import host_of, split_address, to_address
+from raftcluster.lifecycle.forming import roster
+from raftcluster.mail.greylist.dns.nameservers import Nameservers
+from raftcluster.mail.maillog.settings import parse_receiver
+from raftcluster.mail.policy.server import parse_listen
+from raftcluster.mail.postfix.use import to_endpoint
+from raftcluster.transport import sockets
+
+Reader = Callable[[str], Any]
+REFUSALS = (Rejected, click.BadParameter)
+
+
+def name_server(text: str) -> tuple[str, int]:
+    servers = Nameservers.of(text)
+    assert servers is not None
+    return servers.addresses[0]
+
+
+def name_server_of_discover(text: str) -> tuple[str, int]:
+    server = dns_records._nameserver(text)
+    return server.address, server.port
+
+
+def host_of_setup(text: str) -> tuple[str, int]:
+    seen = named_hosts.host(f"admin@{text}")
+    return seen.name or seen.addresses[0], seen.port or 9777
+
+
+NEED_A_PORT: dict[str, Reader] = {
+    "library": lambda text: to_address(text, "listen"),
+    "command": lambda text: Address().convert(text, None, None),
+    "policy": lambda text: parse_listen(f"inet:{text}"),
+    "postfix": lambda text: to_endpoint(PostfixUse(release=text).release),
+}
+HAVE_A_DEFAULT: dict[str, Reader] = {
+    "roster": lambda text: roster._hosts(f"mx1={text}", "peers", {})["mx1"],
+    "setup": host_of_setup,
+    "name server": name_server,
+    "name server of discover": name_server_of_discover,
+}
+READERS: dict[str, Reader] = {
+    **NEED_A_PORT,
+    **HAVE_A_DEFAULT,
+    "syslog": lambda text: parse_receiver(f"udp://{text}")[1],
+}
+
+# A roster refuses a wildcard, and turns a mapped address into one of IPv4.
+hosts = st.ip_addresses().filter(lambda each: not each.is_unspecified and not getattr(each, "ipv4_mapped", None))
+ports = st.integers(1, 65_535)
+
+
+@given(hosts.map(str), ports)
+def test_every_reader_understands_what_a_node_writes(host: str, port: int) -> None:
+    text = sockets.text((host, port))
+    assert {name: read(text) for name, read in READERS.items()} == dict.fromkeys(READERS, (host, port))
+    assert host_of(text) == host
+
+
+@given(hosts.map(str))
+def test_an_address_without_a_port_keeps_its_last_group_where_the_port_has_a_default(host: str) -> None:
+    for read in HAVE_A_DEFAULT.values():
+        assert read(host)[0] == host
+        assert read(f"[{host}]")[0] == host
+
+
+@given(st.ip_addresses(v=6).map(str), ports)
+def test_ipv6_without_brackets_keeps_its_released_meaning_where_a_port_must_follow(host: str, port: int) -> None:
+    text = f"{host}:{port}"
+    for name in ("command", "policy", "postfix"):
+        assert NEED_A_PORT[name](text) == (host, port)
+    assert host_of(text) == host
+    with pytest.raises(Rejected, match=re.escape(f"write [{host}]:{port}")):
+        to_address(text, "listen")
+
+
+def test_the_command_warns_of_an_ambiguous_address(capsys: pytest.CaptureFixture[str]) -> None:
+    Address().convert("[::1]:9777", None, None)
+    assert capsys.readouterr().err == ""
+    Address().convert("::1:9777", None, None)
+    assert "is read as [::1]:9777; write [::1]:9777 or [::1:9777]:PORT" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("reader", NEED_A_PORT)
+@pytest.mark.parametrize(
+    ("text", "spelling"),
+    [
+        ("2001:db8::1", "[2001:db8::1]:PORT"),
+        ("::1", "[::1]:PORT"),
+        ("[::1]", "[::1]:PORT"),
+        ("mx1.example.org", "mx1.example.org:PORT"),
+        ("9777", "HOST:9777"),
+        ("mx1:9777:9777", "HOST:PORT"),
+        ("mx 1:9777", "HOST:PORT"),
+        ("mx1:65536", "up to 65535"),
+    ],
+)
+def test_a_refusal_has_the_right_spelling(reader: str, text: str, spelling: str) -> None:
+    with pytest.raises(REFUSALS, match=re.escape(spelling)):
+        NEED_A_PORT[reader](text)
+
+
+@pytest.mark.parametrize(
+    ("read", "text", "spelling"),
+    [
+        (READERS["command"], "https://127.0.0.1:9778/", "127.0.0.1:9778"),
+        (READERS["command"], "inet:127.0.0.1:9779", "127.0.0.1:9779"),
+        (parse_listen, "127.0.0.1:9781", "inet:127.0.0.1:9781"),
+        (parse_listen, "/run/policy", "unix:/PATH"),
+        (READERS["roster"], "2001:db8::1:10023", "[2001:db8::1]:10023"),
+        (READERS["setup"], "2001:db8::1:10023", "[2001:db8::1]:10023"),
+        (READERS["name server"], "::1:10053", "[::1]:10053"),
+        (READERS["syslog"], "2001:db8::1:514", "udp://[2001:db8::1]:514 or udp://[2001:db8::1:514]:PORT"),
+    ],
+)
+def test_the_spelling_of_another_place_is_corrected(read: Reader, text: str, spelling: str) -> None:
+    with pytest.raises(REFUSALS, match=re.escape(f"write {spelling}")):
+        read(text)
+
+
+def test_a_list_in_brackets_is_read_as_it_was_released() -> None:
+    assert roster._hosts("[mx1, mx2]", "peers", {}) == {"mx1": ("mx1", 9777), "mx2": ("mx2", 9777)}
+    assert Nameservers.of("[192.0.2.1, ::1]") == Nameservers((("192.0.2.1", 53), ("::1", 53)))
+
+
+@settings(max_examples=300)
+@given(st.lists(st.sampled_from(["[", "]", ":", "::", "1", "9777", "mx1", "%eth0", " ", "\n", "²"])).map("".join))
+def test_a_host_that_is_accepted_can_be_written_and_read_again(text: str) -> None:
+    found = split_address(text)
+    if found is None:
+        with pytest.raises(Rejected, match=r"^listen="):
+            to_address(text, "listen", 9777)
+        return
+    assert to_address(sockets.text((found.host, 1)), "listen") == (found.host, 1)
+    if ":" in found.host:
+        IPv6Address(found.host)
