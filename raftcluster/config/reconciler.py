@@ -22,6 +22,8 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.jobs import Job
+from raftcluster.internal.supervision import Supervision
 from raftcluster.machine import ReadTables
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
@@ -125,6 +127,7 @@ class ConfigReconciler(Background):
         """This many steps in a row have left something to apply or to report."""
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
+        self._job = Job(Supervision.current().jobs, "the configuration is not applied")
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
     def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:
@@ -196,7 +199,9 @@ class ConfigReconciler(Background):
         except (Unavailable, OutcomeUnknown) as error:
             log.debug("the progress of the configuration will be reported later: %s", error)
             return False
-        except RaftclusterError as error:  # the node has stopped
+        except RaftclusterError as error:  # The node has stopped, or cannot read the values.
             log.info("the progress of the configuration cannot be reported: %s", error)
+            self._job.note_failure(error)
             return False
+        self._job.note_success()
         return not problem

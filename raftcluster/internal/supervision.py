@@ -18,6 +18,8 @@ from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Final
 
+from raftcluster.internal.jobs import Jobs
+
 FIRST_RETRY_SECONDS: Final = 1.0
 """A part pauses this long after a defect. The pause doubles while the defect comes back."""
 LONGEST_RETRY_SECONDS: Final = 30.0
@@ -44,9 +46,10 @@ def join_thread(thread: threading.Thread | None, seconds: float | None = None) -
 
 
 class Supervision:
-    """Knows which parts of one node fail. Any thread may use it."""
+    """Knows which parts and which jobs of one node fail. Any thread may use it."""
 
     def __init__(self) -> None:
+        self.jobs = Jobs()
         self._failed: set[SupervisedPart] = set()
         self._lock = threading.Lock()
         self._refusal = ""
@@ -81,9 +84,9 @@ class Supervision:
         with self._lock:
             texts = {part: text for part in self._failed if (text := part.trouble)}
             self._failed = set(texts)
-        troubles = {}
-        if texts:
-            troubles["background"] = "; ".join(sorted(texts.values()))
+        troubles: dict[str, str] = {}
+        for code, text in sorted([*self.jobs.troubles(), *(("background", text) for text in texts.values())]):
+            troubles[code] = f"{troubles[code]}; {text}" if code in troubles else text
         if time.monotonic() < self._refusal_ends:
             troubles["workers-refused"] = self._refusal
         return troubles

@@ -24,7 +24,9 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.hosts.installation import artefact
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import REFUSAL_LOG_SECONDS
+from raftcluster.internal.supervision import Supervision
 from raftcluster.membership.change_events import ObservedCluster, changes
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.change_feed import ChangeFeed, keep_progress
@@ -81,12 +83,13 @@ class Auditor(Background):
         """These are the leader and the term that were recorded last. It is None after a recorded loss."""
         self._leaderless_since = float("inf")
         self._has_failed = False
+        self._job = Job(Supervision.current().jobs, "changes are not recorded as events")
         self._last = self._read()
         """This is the state of the cluster that was seen last, or None in a new node."""
         self._changed = threading.Event()
         """This is set while the cluster's tables may differ from `_last`."""
         self._changed.set()
-        self._feed = ChangeFeed(host, directory, recorder, trails)
+        self._feed = ChangeFeed(host, directory, recorder, trails, self._job)
         self._final_event: str | None = None
         self._machines = {trail.machine for trail in trails}
         self._new = {trail.machine: threading.Event() for trail in trails if not trail.is_polled}
@@ -137,18 +140,22 @@ class Auditor(Background):
         self._wake.set()
 
     def _step(self) -> float:
+        self._recorder.retry()
         self._record_posted()
         is_complete = False
         try:
-            if self._changed.is_set():
-                self._closed.wait(GATHER_SECONDS)
-                self._compare()
-            self._report_changes()
+            with self._job.step():
+                if self._changed.is_set():
+                    self._closed.wait(GATHER_SECONDS)
+                    self._compare()
+                self._report_changes()
             self._check_leader()
             is_complete = True
+            self._job.note_success()
         except Unavailable as error:  # The node is closing, or the tick thread is late.
             log.debug("audit postponed: %s", error)
         except RaftclusterError as error:
+            self._job.note_failure(error)
             if not self._has_failed:
                 self._has_failed = True
                 self._recorder.note("node-failed", reason=str(error))

@@ -16,6 +16,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.host import Host
+from raftcluster.internal.jobs import Job
 from raftcluster.storage.directory import DataDirectory
 
 log = logging.getLogger("raftcluster.events")
@@ -27,7 +28,11 @@ FILE: Final = "audit-config.json"
 class ChangeFeed:
     """Knows which changes this node has not recorded yet. It is used on the auditor's thread."""
 
-    def __init__(self, host: Host, directory: DataDirectory, recorder: Recorder, trails: Sequence[AuditTrail]) -> None:
+    def __init__(
+        self, host: Host, directory: DataDirectory, recorder: Recorder, trails: Sequence[AuditTrail], job: Job
+    ) -> None:
+        """`job` is told of each step along a trail, because a node that was down may have many to take."""
+        self._job = job
         self._host = host
         self._directory = directory
         self._recorder = recorder
@@ -57,6 +62,7 @@ class ChangeFeed:
                 if step.event is not None:
                     self._recorder.note(step.event, **step.fields)
                 recorded[trail.name] = step.number
+                self._job.note_progress()
 
     def _first_numbers(self) -> dict[str, int]:
         """Return where a new node begins. It does not record what happened before it joined."""

@@ -57,6 +57,7 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
 from raftcluster.internal.request_ids import check_request_id, ids_within
 from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.thread_pool import ThreadPool
@@ -65,6 +66,7 @@ from raftcluster.internal.waiting.aio import (
     LoopThread,
     Mailbox,
     repeat,
+    watch_loop,
 )
 from raftcluster.leases import machine as lease
 from raftcluster.server import access, admin, api, open_files
@@ -156,6 +158,9 @@ class CallServer:
         self._refused: deque[ClientConnection] = deque()
         # A host that waits for its cluster has a server, but no node yet.
         self._supervision: Supervision = getattr(node, "supervision", Supervision())
+        self._job = Job(
+            self._supervision.jobs, f"calls on the {name} socket are not answered", lifetime=CHECK_ALARM_SECONDS
+        )
         self._cache = ConfigCache(getattr(node, "_change_count", None))
         self._facts_thread = ThreadPool(1, self._name)
         self._threads = ThreadPool(2 * self.threads, self._name)
@@ -335,7 +340,18 @@ class CallServer:
     ) -> None:
         if not shortcut.is_valid(message.arguments):
             raise FrameError(f"malformed {message.method}", subject=message.method)
-        shortcut.submit(owner, message.arguments, partial(self._mailbox.put, connection, message.number, shortcut))
+        try:
+            shortcut.submit(owner, message.arguments, partial(self._mailbox.put, connection, message.number, shortcut))
+        except Exception as error:
+            self._note_failed_shortcut(error)
+            raise
+
+    def _note_failed_shortcut(self, error: Exception) -> None:
+        """Count an error as a failure of the job, unless it only says that the client's request is invalid."""
+        if isinstance(error, Rejected) and not isinstance(error, Refusal):
+            return
+        self._job.note_failure(error)
+        self._last_result = object()  # Only a result that has to be packed is counted as a success.
 
     def _post(self, connection: ClientConnection, number: int, answer: _Answer) -> None:
         """Have the loop send an answer. This may be called on any thread."""
@@ -357,11 +373,17 @@ class CallServer:
             if result.key is not None:
                 self._cache.put(result.key, result.value)
         elif error is not None:
+            self._note_failed_shortcut(error)
             connection.send(number, ERROR, describe(error))
         else:
             if result is not self._last_result:
-                self._last_packed = pack(shortcut.to_value(result))
+                try:
+                    self._last_packed = pack(shortcut.to_value(result))
+                except Exception as defect:
+                    self._note_failed_shortcut(defect)
+                    raise
                 self._last_result = result
+                self._job.note_success()
             connection.send_result(number, self._last_packed)
 
     def _propose(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
@@ -524,6 +546,7 @@ class CallServer:
         self._listener.listen(BACKLOG)
         loop.add_reader(self._listener.fileno(), self._accept)
         self._sweeper = loop.create_task(repeat(self._name, self._sweep, SWEEP_SECONDS))
+        self._loop_watch = loop.create_task(watch_loop(self._job))
 
     async def _sweep(self) -> None:
         """Disconnect overdue clients, and send changed facts to the others."""
@@ -545,6 +568,8 @@ class CallServer:
 
     async def _shut(self) -> None:
         self._sweeper.cancel()
+        self._loop_watch.cancel()
+        self._job.close()
         self._loop.remove_reader(self._listener.fileno())
         self._listener.close()
         for queue in self._queues:

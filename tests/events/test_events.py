@@ -234,7 +234,7 @@ def no_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_without_descriptors_only_the_event_is_lost(tmp_path: Path) -> None:
+def test_without_descriptors_only_the_system_log_lacks_the_event(tmp_path: Path) -> None:
     """The socket to the system's log cannot be opened."""
     for journal, system in ((str(tmp_path / "log"), None), (None, str(tmp_path / "log"))):
         recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, SystemLog(journal=journal, syslog=system))
@@ -245,7 +245,7 @@ def test_without_descriptors_only_the_event_is_lost(tmp_path: Path) -> None:
             assert b"the node has stopped" in daemon.recv(65536)
         (tmp_path / "log").unlink()
         recorder.close()
-    assert [each["event"] for each in log.read(tmp_path / "events.log")] == ["node-stopped"] * 2
+    assert [each["event"] for each in log.read(tmp_path / "events.log")] == ["storage-well", "node-stopped"] * 2
 
 
 def test_a_large_event_is_lost_without_a_memory_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -43,6 +43,8 @@ def codes_in(source: str) -> set[str]:
         match node:
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), args=[code, *_]) if name in MAKERS:
                 found.append(code)
+            case ast.Call(func=ast.Name(id="Job"), keywords=keywords):
+                found += [each.value for each in keywords if each.arg == "code"] or [ast.Constant("background")]
             case ast.FunctionDef(name=name) if name.endswith(HOLDERS):
                 found += keys_in(node)
             case ast.Assign(targets=[ast.Attribute(attr=name) | ast.Subscript(value=ast.Attribute(attr=name))]):
@@ -56,7 +58,7 @@ def test_the_page_has_an_entry_for_each_code_and_for_no_other() -> None:
     for path in checkout.files():
         if path.suffix == ".py" and path.parts[0] in PACKAGES:
             source = (checkout.ROOT / path).read_text()
-            if re.search("alarm|troubles", source, re.IGNORECASE):
+            if re.search("alarm|troubles|job", source, re.IGNORECASE):
                 codes |= codes_in(source)
     assert set(entries()) == codes
 

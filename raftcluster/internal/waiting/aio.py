@@ -20,12 +20,13 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
 from contextvars import Context
 from functools import wraps
-from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
+from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
 from weakref import WeakSet
 
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.request_ids import ids_within, is_drawing, request_id
 from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
@@ -256,6 +257,9 @@ class Followers:
 
 # ---- event loops on threads
 
+LOOP_WATCH_SECONDS: Final = 1.0
+"""An event loop shows at this interval that it does not hang."""
+
 
 async def repeat(name: str, step: Callable[[], Awaitable[None]], seconds: float) -> None:
     """Run `step` every `seconds` until this is cancelled. It is supervised under `name`, as a `Background` is."""
@@ -268,6 +272,14 @@ async def repeat(name: str, step: Callable[[], Awaitable[None]], seconds: float)
             await asyncio.sleep(supervised.note_defect(error))
         else:
             supervised.note_working()
+
+
+async def watch_loop(job: Job) -> None:
+    """Count the running event loop as a step of `job`, which hangs if the loop does, until this is cancelled."""
+    with job.step():
+        while True:
+            await asyncio.sleep(LOOP_WATCH_SECONDS)
+            job.note_progress()
 
 
 class LoopThread:

@@ -181,10 +181,9 @@ def verify(path: str | os.PathLike[str]) -> Summary:
 
 def summarize(
     path: str | os.PathLike[str],
-    on_file: Callable[[], None] = lambda: None,
     progress: Callable[[str], None] = lambda text: None,
 ) -> Summary:
-    """Do as `verify` does. `on_file` is called for each file in the backup, and may raise to end the reading."""
+    """Do as `verify` does. `progress` is called for each part of the backup, and may raise to end the reading."""
     with BackupReader(path) as reader:
         header = reader.header
         members = list[str]()
@@ -199,7 +198,6 @@ def summarize(
             elif table == "cluster.facts":
                 features += unpack(dict(rows).get(b"enabled", NO_FEATURES))
         for _ in reader.files():
-            on_file()
             progress(f"{reader.share_read:.0%} of the backup is verified")
         anchor = Anchor.decode(header.anchor)
         return Summary(

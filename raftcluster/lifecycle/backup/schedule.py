@@ -24,12 +24,16 @@ from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusa
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import invalid, to_seconds
 from raftcluster.internal.background import BackgroundTask
+from raftcluster.internal.jobs import Job
+from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
 """The schedule is read at this interval, since the wall clock may be set. A failed backup waits as long."""
+BACKUP_HANG_SECONDS: Final = 120.0
+"""A backup hangs when it has not advanced for this long. It may wait for a checkpoint, or for a slow disk to sync."""
 
 
 log = logging.getLogger("raftcluster.backup")
@@ -93,6 +97,13 @@ class ScheduledBackups:
         self._clock = clock
         self._form = f"{origin}-%Y%m%dT%H%M%SZ"
         self._task = BackgroundTask("backup", self._step)
+        self._job = Job(
+            Supervision.current().jobs,
+            "the scheduled backup hangs",
+            code="backup",
+            remedy="look at dmesg, and see whether the file system of its folder answers",
+            patience=BACKUP_HANG_SECONDS,
+        )
         self._is_open = False
         self._failure = ""
         self._incomplete = ""
@@ -190,7 +201,8 @@ class ScheduledBackups:
         pause = BACKUP_LOOK_SECONDS
         try:
             if wanted := self._stored():
-                pause = min(pause, self._follow(wanted))
+                with self._job.step():
+                    pause = min(pause, self._follow(wanted))
             else:
                 self._incomplete = ""
             self._failure = ""
@@ -224,6 +236,7 @@ class ScheduledBackups:
         # The last complete backup may have the only copy of what an incomplete one lacks.
         spared = [each for each in files if each.name.endswith(_WITH_MAIL)][-1:] if _is_incomplete(file) else []
         for each in outdated:
+            self._job.note_progress()
             if each not in spared:
                 each.unlink(missing_ok=True)
         return 0.0
@@ -239,7 +252,7 @@ class ScheduledBackups:
             sync_directory(folder)
             log.error("%s: %s", file, error)
         try:
-            summary = summarize(file, self._check_open)
+            summary = summarize(file, progress=lambda _: self._advance())
         except RaftclusterError:
             file.unlink()
             raise
@@ -260,10 +273,12 @@ class ScheduledBackups:
 
     def _pieces(self, with_mail: bool) -> Generator[bytes]:
         for piece in self._content(with_mail):
-            self._check_open()
+            self._advance()
             yield piece
 
-    def _check_open(self) -> None:
+    def _advance(self) -> None:
+        """Note that a piece of the backup is done. Raises `Unavailable` if the node is closed."""
+        self._job.note_progress()
         if not self._is_open:
             raise Unavailable("the node is closed", subject="backup")
 

@@ -36,8 +36,6 @@ FILES_BYTES: Final = 16 * MIB
 between two log entries."""
 FILES_COMPARE_SECONDS: Final = 60.0
 """A host compares its files with the cluster's at this interval, and undoes any edit."""
-FILES_LATE_SECONDS: Final = 30.0
-"""A host that has been writing one file for this long raises an alarm."""
 FILES_POLL_SECONDS: Final = 0.1
 """While a change waits for the results of the hosts, it asks for them at this interval."""
 
@@ -100,22 +98,10 @@ class SharedFiles:
         return {} if self._writer is None else {"files": self._writer.status}
 
     def alarms(self) -> dict[str, str]:
-        """Return this host's alarms by their codes.
-
-        `files-unusable` stands while its Postfix names a file in a way that stalls mail, and `files-late` while a
-        write to its folder does not end.
-        """
-        alarms: dict[str, str] = {}
-        if self._writer is None:
-            return alarms
-        if errors := self._writer.errors:
-            alarms["files-unusable"] = " ".join(errors)
-        if self._writer.waiting() >= FILES_LATE_SECONDS:
-            alarms["files-late"] = (
-                f"a write to {self._writer.status['folder']} has not ended within {FILES_LATE_SECONDS:g} s, so this "
-                "host keeps its previous shared tables (look at dmesg, and see whether that file system is frozen)"
-            )
-        return alarms
+        """Return the alarm `files-unusable` by its code, while this host's Postfix names a file so that mail stalls."""
+        if self._writer is None or not self._writer.errors:
+            return {}
+        return {"files-unusable": " ".join(self._writer.errors)}
 
     @draws_one_id
     def put(

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,6 +15,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
+from raftcluster.internal.jobs import Job
+from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
 from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, check_usable, find_uses
@@ -45,24 +46,20 @@ class Writer:
         It is empty at the start, so every file is written once.
         """
         self._index_type = ""
-        self._step_began: float | None = None
-        """This is the monotonic time at which the current step of `apply` began, or None between its calls."""
+        self._job = Job(
+            Supervision.current().jobs,
+            f"a write to {folder} has not ended, so this host keeps its previous shared tables",
+            code="files-late",
+            remedy="look at dmesg, and see whether that file system is frozen",
+        )
         self.errors: Sequence[str] = ()
         """These say where Postfix names a file in a way that stalls mail, and what to do about it."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
         """Write the files that differ from `values`, and raise `FilesNotWritten` for those that fail."""
-        self._step_began = time.monotonic()
-        try:
+        with self._job.step():
             self._apply(values, revision)
-        finally:
-            self._step_began = None
-
-    def waiting(self) -> float:
-        """Return the seconds for which the work on one file has not ended, or 0 if there is none."""
-        began = self._step_began
-        return 0.0 if began is None else time.monotonic() - began
 
     def _apply(self, values: Mapping[str, Value], revision: int) -> None:
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
@@ -143,7 +140,7 @@ class Writer:
 
     def _write(self, name: str, value: Value) -> bool:
         """Replace a file and its index, unless both are as they were made of this value; True if they were replaced."""
-        self._step_began = time.monotonic()
+        self._job.note_progress()
         known, stamps = self._written.get(name, (None, {}))
         if stamps and known == value and all(_stamp(path) == stamp for path, stamp in stamps.items()):
             return False

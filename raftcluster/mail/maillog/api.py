@@ -202,12 +202,9 @@ class MailLog:
 
     def troubles(self) -> dict[str, str]:
         """The problems for `Node.status`."""
-        writer, exporter = self._writer, self._exporter
-        found = {
-            "maillog": self._trouble if writer is None else writer.trouble,
-            "maillog-export": "" if exporter is None else exporter.trouble(),
-        }
-        return {name: text for name, text in found.items() if text}
+        writer = self._writer
+        trouble = self._trouble if writer is None else writer.trouble
+        return {"maillog": trouble} if trouble else {}
 
     def durable(self) -> int:
         """The number up to which entries may leave the node: see `writer`."""

@@ -26,6 +26,8 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.internal.background import Background
+from raftcluster.internal.jobs import Job
+from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import DROPPED, LOG, MailLogEntry, parse
 from raftcluster.mail.maillog.formats import Device
@@ -50,6 +52,11 @@ SAVE_SECONDS: Final = 5.0
 STEADY_SECONDS: Final = 5.0
 """A connection works after this time; some receivers refuse it only after the handshake."""
 ALARM_SECONDS: Final = 60.0
+"""The destination may be away or busy for this long without an alarm, as for a restart."""
+
+
+def _not_exported(settings: MailLogSettings) -> str:
+    return f"the mail log is not exported to {settings.export}"
 
 
 class _Group(NamedTuple):
@@ -81,7 +88,13 @@ class Exporter(Background):
         self._total = 0
         self._state, self._error, self._since = "connecting", "", time.monotonic()
         self._counts = {"exported": 0, "lost": 0, "connections": 0}
-        self._failing_since: float | None = None
+        self._job = Job(
+            Supervision.current().jobs,
+            _not_exported(settings),
+            code="maillog-export",
+            remedy="check that the destination runs, and that this host can reach it",
+            patience=ALARM_SECONDS,
+        )
         self._next_save = 0.0
         self._changed = threading.Event()
         """The settings have changed, or the exporter is closed: the connection ends."""
@@ -92,6 +105,7 @@ class Exporter(Background):
         """Use other settings from now on."""
         if settings.export_settings() != self._settings.export_settings():
             self._settings = settings
+            self._job.effect = _not_exported(settings)
             self._changed.set()
             self._wake.set()
 
@@ -113,16 +127,6 @@ class Exporter(Background):
             **self._counts,
         }
 
-    def trouble(self) -> str:
-        """The problem for `Node.status`, once it has lasted for `ALARM_SECONDS`; else empty."""
-        failing_since = self._failing_since
-        if failing_since is not None and time.monotonic() > failing_since + ALARM_SECONDS:
-            return (
-                f"the mail log is not exported to {self._settings.export}: {self._error or self._state} "
-                "(check that the destination runs, and that this host can reach it)"
-            )
-        return ""
-
     def close(self) -> None:
         """End the connection in order, save the position and end the thread. Idempotent."""
         self._closed.set()
@@ -131,6 +135,7 @@ class Exporter(Background):
         if (sock := self._dialling) is not None:
             sockets.abort(sock)
         self.join()
+        self._job.close()
 
     # --- the thread
 
@@ -139,7 +144,8 @@ class Exporter(Background):
         if self._closed.is_set():
             return 0.0
         try:
-            self._session()
+            with self._job.step():
+                self._session()
         except OSError as error:
             self._on_error(outbound.describe(error))
         except Exception as error:
@@ -147,8 +153,7 @@ class Exporter(Background):
             raise
         else:
             return 0.0
-        if self._failing_since is None:
-            self._failing_since = time.monotonic()
+        if self._job.failures == 1:
             self._retry_seconds = RETRY_SECONDS[0]
         else:
             self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS[1])
@@ -181,8 +186,9 @@ class Exporter(Background):
                     raise ConnectionResetError(reason)
                 self._confirm(target)
                 self._supervised.note_working()
+                self._job.note_progress()
                 if time.monotonic() >= connected_at + STEADY_SECONDS:
-                    self._failing_since = None
+                    self._job.note_success()
                 if time.monotonic() >= self._next_save:
                     self._save()
             if target.finish():
@@ -234,6 +240,7 @@ class Exporter(Background):
 
     def _send(self, target: ExportTarget, entries: Sequence[MailLogEntry]) -> None:
         self._total += target.send(entries, self._on_blocked)
+        self._job.note_progress()
         self._set_state("connected")
         self._sent = entries[-1].sequence
         self._counts["exported"] += len(entries)
@@ -259,8 +266,9 @@ class Exporter(Background):
             self._position = self._sent
 
     def _on_error(self, reason: str) -> None:
-        if self._failing_since is None:
+        if not self._job.failures:
             log.warning("nothing is exported to %s: %s", self._settings.export, reason)
+        self._job.note_failure(reason)
         self._error = reason
         self._set_state("waiting")
 

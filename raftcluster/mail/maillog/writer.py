@@ -21,7 +21,9 @@ from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
 from raftcluster.mail.maillog.files import Appender
@@ -87,6 +89,7 @@ class MailLogWriter(Background):
         self._synced = threading.Condition()
         self._next_sync = self._next_check = self._next_retain = 0.0
         self._has_space = True
+        self._job = Job(Supervision.current().jobs, "the mail log is not written", code="maillog")
 
     @property
     def last(self) -> int:
@@ -149,16 +152,17 @@ class MailLogWriter(Background):
     def _step(self) -> float:
         self._closed.wait(GATHER_SECONDS)
         self._bell.answer()
-        self._check()
-        self._drain()
-        if time.monotonic() >= self._next_sync:
-            self._sync()
+        with self._job.step():
+            self._check()
+            self._drain()
+            if time.monotonic() >= self._next_sync:
+                self._sync()
         has_unsynced = self.durable != self._appender.last or self._reported != self.dropped
         return self._next_sync - time.monotonic() if has_unsynced else RETAIN_SECONDS
 
     def _finish(self) -> None:
         """Write the entries that are still queued."""
-        with closing(self._appender):
+        with closing(self._job), closing(self._appender):
             self._check()
             self._drain()
             self._sync()
@@ -186,6 +190,7 @@ class MailLogWriter(Background):
         """
         queue = self._queue
         while count := min(len(queue), MAILLOG_GROUP):
+            self._job.note_progress()
             try:
                 self._write([queue[at] for at in range(count)])
             except Exception as error:  # An entry that cannot be written must not hold up all later ones.

@@ -20,6 +20,7 @@ from typing import Final
 
 from raftcluster.errors import FrameError
 from raftcluster.internal import forks
+from raftcluster.internal.jobs import Job
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.mail.policy.connection import OnRequest, PolicyConnection
@@ -35,9 +36,18 @@ class PolicyPoller:
     """Thread: the server's; `wake` any."""
 
     def __init__(
-        self, listeners: list[socket.socket], limit: int, on_request: OnRequest, warn: Callable[[str, str], None]
+        self,
+        listeners: list[socket.socket],
+        limit: int,
+        on_request: OnRequest,
+        warn: Callable[[str, str], None],
+        job: Job,
     ) -> None:
-        """`limit` is for the number of connections; `warn` takes the kind of a problem and its message."""
+        """`limit` is for the number of connections; `warn` takes the kind of a problem and its message.
+
+        `job` is told of the failures for which no client is to blame.
+        """
+        self._job = job
         self.connections: dict[PolicyConnection, int] = {}
         """Those that are open, with the events for which they are registered."""
         self.unflushed: set[PolicyConnection] = set()
@@ -121,6 +131,7 @@ class PolicyPoller:
             self._warn("malformed", f"{error.message}; the client is disconnected")
         else:
             log.error("a policy request failed; the client is disconnected", exc_info=error)
+            self._job.note_failure(error)
         self.disconnect(connection)
 
     def disconnect(self, connection: PolicyConnection) -> None:
@@ -169,6 +180,7 @@ class PolicyPoller:
                 return
             except OSError as error:
                 self._warn("refused", f"cannot accept a connection: {error.strerror}")
+                self._job.note_failure(error)
                 self._epoll.modify(listener, 0)
                 return
             if len(self.connections) >= self._limit:

@@ -37,8 +37,9 @@ from typing import Final
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
+from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.supervision import SupervisedPart, Supervision
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
@@ -130,6 +131,7 @@ class PolicyServer:
         self.asked_at = 0.0
         """The time of the last request in seconds since the epoch, or 0 if there was none."""
         self._problems = QuietLog(log)
+        self._job = Job(Supervision.current().jobs, "checks of Postfix are not decided", lifetime=CHECK_ALARM_SECONDS)
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
@@ -149,7 +151,7 @@ class PolicyServer:
         with contextlib.ExitStack() as opened:
             try:
                 listeners = [opened.enter_context(each) for each in open_listeners(*self._address, self._limit)]
-                self._poller = PolicyPoller(listeners, self._limit, self._on_request, self.warn)
+                self._poller = PolicyPoller(listeners, self._limit, self._on_request, self.warn, self._job)
             except OSError as error:
                 raise _refusal(error, self._listen) from error
             opened.callback(self._poller.close)
@@ -200,10 +202,11 @@ class PolicyServer:
     # --- the server's thread
 
     def _serve(self) -> None:
-        with contextlib.closing(self._poller):
+        with contextlib.closing(self._job), contextlib.closing(self._poller), self._job.step():
             next_sweep = 0.0
             while not self._is_closing:
                 if (now := time.monotonic()) >= next_sweep:
+                    self._job.note_progress()
                     self._sweep()
                     next_sweep = now + min(1.0, self._request_seconds / 4)
                 self._step(next_sweep)
@@ -363,6 +366,8 @@ class PolicyServer:
             for connection in answered:
                 connection.unsent = b""
                 self._poller.fail(connection, error)
+        else:
+            self._job.note_success()
 
     def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
         """The server's own verdict and its action: for an error, or because the deadline is over."""

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import KIB, MIB
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.store import has_disk_room
@@ -76,9 +77,10 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 class Intake:
     """The messages that are being read or stored. Thread: the receiver's."""
 
-    def __init__(self, folder: Path) -> None:
-        """Large messages wait on the disk of `folder`."""
+    def __init__(self, folder: Path, job: Job) -> None:
+        """Large messages wait on the disk of `folder`. `job` is told when that fails."""
         self.folder = folder
+        self.job = job
         self._messages: set[IncomingMessage] = set()
         self._loaded_bytes = 0
         self._queue = asyncio.Lock()
@@ -155,6 +157,7 @@ class IncomingMessage:
                 self._buffer.write(part)
         except OSError as error:
             log.warning("a message cannot be written to %s: %s", self._intake.folder, error)
+            self._intake.job.note_failure(error)
             self.drop()
 
     def drop(self) -> None:

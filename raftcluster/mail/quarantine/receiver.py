@@ -28,12 +28,15 @@ from aiosmtpd.lmtp import LMTP
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.supervision import SupervisedPart, Supervision
 from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.waiting.aio import watch_loop
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import DataDecoder, IncomingMessage, Intake
+from raftcluster.mail.quarantine.machine import QuarantineFull
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
@@ -57,6 +60,7 @@ class LmtpReceiver:
     def __init__(self, address: Address, hold: Hold, folder: Path) -> None:
         """Large messages wait on the disk of `folder` until it is their turn to be held."""
         self._thread = SupervisedPart("raftcluster-lmtp").new_thread(self._run)
+        self._job = Job(Supervision.current().jobs, "the quarantine takes no mail")
         self._closing = threading.Lock()
         self._folder = folder
         found = sockets.addresses(address[0])
@@ -81,18 +85,21 @@ class LmtpReceiver:
                     self._thread.join()
                 self._loop.close()
                 self._listener.close()
+                self._job.close()
 
     def _run(self) -> None:
         self._loop.run_until_complete(self._serve())
 
     async def _serve(self) -> None:
-        intake = Intake(self._folder)
+        intake = Intake(self._folder, self._job)
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
         server = await self._loop.create_server(
-            lambda: _Connection(self._hold, intake, deferrals, threads, self._loop), sock=self._listener
+            lambda: _Connection(self._hold, intake, deferrals, threads, self._job, self._loop), sock=self._listener
         )
+        loop_watch = self._loop.create_task(watch_loop(self._job))
         await self._stop.wait()
+        loop_watch.cancel()
         server.close()
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.sleep(0)  # A connection's task closes it when cancelled, but only once it has begun.
@@ -109,10 +116,16 @@ class _Connection(LMTP):
     """This limits commands and what is read ahead. The lines of a message may have any length."""
 
     def __init__(
-        self, hold: Hold, intake: Intake, deferrals: QuietLog, threads: ThreadPool, loop: asyncio.AbstractEventLoop
+        self,
+        hold: Hold,
+        intake: Intake,
+        deferrals: QuietLog,
+        threads: ThreadPool,
+        job: Job,
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
         super().__init__(
-            _Handler(deferrals),
+            _Handler(deferrals, job),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
             enable_SMTPUTF8=True,
             hostname="localhost",
@@ -123,6 +136,7 @@ class _Connection(LMTP):
         self._hold = hold
         self._intake = intake
         self._threads = threads
+        self._job = job
         self._deferrals = deferrals
         self.held = Envelope("")
         self._bytes = 0
@@ -171,12 +185,13 @@ class _Connection(LMTP):
         try:
             async with self._intake.memory_for(message):
                 ident = await self.loop.run_in_executor(self._threads, self._load_and_hold, message)
+            self._job.note_success()
             return f"250 2.0.0 held as {ident}"
         except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
             return await self.handle_exception(error)
 
     def _load_and_hold(self, message: IncomingMessage) -> str:
-        with message.content() as content:
+        with self._job.step(), message.content() as content:
             return self._hold(self.held, content)
 
     def _answer(self, command: Callable[[str, dict[str, str]], str], word: str, arg: str | None, status: str) -> str:
@@ -217,7 +232,8 @@ class _Connection(LMTP):
 class _Handler:
     """aiosmtpd's hooks."""
 
-    def __init__(self, deferrals: QuietLog) -> None:
+    def __init__(self, deferrals: QuietLog, job: Job) -> None:
+        self._job = job
         self._deferrals = deferrals
 
     async def handle_EHLO(  # noqa: N802
@@ -229,6 +245,9 @@ class _Handler:
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):
             log.error("a message was not held", exc_info=error)
+        # A client may hang up at any time, and a full quarantine has an alarm of its own.
+        if not isinstance(error, ConnectionError | QuarantineFull):
+            self._job.note_failure(error)
         return _deferral(self._deferrals, "451 4.3.0", str(error), cause=getattr(error, "code", ""))
 
 

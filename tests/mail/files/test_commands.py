@@ -301,7 +301,7 @@ def test_a_host_whose_folder_hangs_is_not_healthy(site: Site, monkeypatch: pytes
         return NodeHealth.from_status(site.cluster[0].status())
 
     thawed = threading.Event()
-    monkeypatch.setattr(files_api, "FILES_LATE_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.internal.jobs.HANG_SECONDS", 0.2)
     monkeypatch.setattr(writer, "sync_directory", lambda folder: thawed.wait(60))
     try:
         site.cluster[0].files.put("r.txt", ANN)

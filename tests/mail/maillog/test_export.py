@@ -17,6 +17,8 @@ import trustme
 
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
+from raftcluster.internal import jobs
+from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import exporter, files, target, writer
@@ -44,7 +46,9 @@ class Sender:
 
     def open(self) -> None:
         self.local = LocalConfig(self.rows)
-        self.log = MailLog(self.folder / "maillog", self.local, FACTS)
+        self.supervision = Supervision()
+        with self.supervision.adopting():
+            self.log = MailLog(self.folder / "maillog", self.local, FACTS)
 
     def set(self, **settings: Any) -> None:
         for name, value in settings.items():
@@ -340,16 +344,20 @@ def test_the_first_export_begins_with_new_entries(sender: Sender) -> None:
         sender.set(export="http://127.0.0.1")
 
 
-def test_an_export_that_has_failed_for_a_minute_is_an_alarm(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_that_has_failed_for_a_minute_is_an_alarm(sender: Sender) -> None:
     (port,) = free_ports(1)
     sender.set(export=f"tcp://127.0.0.1:{port}")
-    eventually(lambda: sender.state()["state"] == "waiting")
-    assert sender.log.troubles() == {}
-    monkeypatch.setattr(exporter, "ALARM_SECONDS", 0.0)
-    assert eventually(sender.log.troubles) == {
-        "maillog-export": f"the mail log is not exported to tcp://127.0.0.1:{port}: Connection refused "
+    eventually(lambda: sender.log._exporter._job.failures >= jobs.FAILURES)
+    sender.supervision.jobs.advance(59, has_outage=False)
+    assert sender.supervision.troubles() == {}
+    sender.supervision.jobs.advance(1, has_outage=False)
+    alarm = (
+        f"the mail log is not exported to tcp://127.0.0.1:{port}: Connection refused "
         "(check that the destination runs, and that this host can reach it)"
-    }
+    )
+    eventually(lambda: sender.supervision.troubles() == {"maillog-export": alarm})
+    sender.log.close()
+    assert sender.supervision.troubles() == {}
 
 
 @contextmanager

@@ -1,0 +1,320 @@
+"""A real node is not OK while one of its jobs keeps failing or hangs, and is OK again when the job works."""
+
+from __future__ import annotations
+
+import itertools
+import smtplib
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster.config import reconciler
+from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.events.log import EventLog
+from raftcluster.internal import jobs
+from raftcluster.lifecycle.backup import schedule
+from raftcluster.mail.files import writer
+from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.maillog.files import Appender
+from raftcluster.mail.maillog.target import SyslogReceiver
+from raftcluster.mail.quarantine.incoming import IncomingMessage
+from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.node.alarms.health import NodeHealth
+from raftcluster.node.alarms.monitor import AlarmMonitor
+from raftcluster.node.change_feed import ChangeFeed
+from tests.support.helpers import eventually, free_ports
+from tests.support.receivers import StreamReceiver
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+HANG_SECONDS = 1.5
+Place = tuple[object, str]
+"""A class or a module, and the name of a function in it that a job needs."""
+
+POLICY = (Greylist, "_submit_unwatched")
+WORKERS = (Greylist, "submit")
+HOLDING = (MessageStore, "put")
+RECEIVING = (IncomingMessage, "append")
+TABLES = (writer, "sync_directory")
+READING = (reconciler, "read_effective")
+MAIL_LOG = (Appender, "append")
+EXPORT = (SyslogReceiver, "ended")
+EVENTS = (EventLog, "append")
+AUDIT = (ChangeFeed, "_follow")
+BACKUP = (schedule, "save")
+
+
+class PlantedError(Exception):
+    """No part expects this."""
+
+
+class PlantedLibraryError(RaftclusterError):
+    """This is no defect to the parts that catch the library's errors, yet none of them knows it."""
+
+    code = "planted"
+
+
+@pytest.fixture(autouse=True)
+def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, seconds in {
+        "internal.jobs.FAILING_SECONDS": 0.2,
+        "internal.jobs.HANG_SECONDS": HANG_SECONDS,
+        "internal.supervision.FIRST_RETRY_SECONDS": 0.05,
+        "internal.supervision.LONGEST_RETRY_SECONDS": 0.2,
+        "internal.supervision.STEADY_SECONDS": 0.1,
+        "internal.waiting.aio.LOOP_WATCH_SECONDS": 0.1,
+        "config.reconciler.RETRY_MOST_SECONDS": 0.5,
+        "lifecycle.backup.schedule.BACKUP_HANG_SECONDS": HANG_SECONDS,
+        "lifecycle.backup.schedule.BACKUP_LOOK_SECONDS": 0.1,
+        "mail.maillog.exporter.ALARM_SECONDS": 0.2,
+        "mail.maillog.exporter.LOOK_SECONDS": 0.1,
+        "mail.maillog.exporter.STEADY_SECONDS": 0.1,
+        "node.alarms.progress.DEGRADED_SECONDS": 0.5,
+        "node.alarms.progress.RECOVERY_SECONDS": 0.1,
+    }.items():
+        monkeypatch.setattr(f"raftcluster.{name}", seconds)
+
+
+class Site:
+    """A node that has every job, and the clients that give it work."""
+
+    def __init__(self, folder: Path, running: ExitStack) -> None:
+        self.folder = folder
+        own, self._policy, self._lmtp, release, syslog = free_ports(5)
+        self._numbers = itertools.count()
+        running.enter_context(StreamReceiver(syslog))
+        raftcluster.init(folder / "mx1", cluster="test", node="mx1", listen=("127.0.0.1", own))
+        service = raftcluster.Service(
+            folder / "mx1",
+            policy=f"inet:127.0.0.1:{self._policy}",
+            workers=folder / "w",
+            quarantine=("127.0.0.1", self._lmtp),
+            release=("127.0.0.1", release),
+            files=folder / "shared",
+            nameservers="none",
+        )
+        self.node = running.enter_context(service).node
+        self.worker = running.enter_context(raftcluster.Worker(folder / "w"))
+        self.node.config.local.set("local/maillog/export", f"tcp://127.0.0.1:{syslog}")
+        eventually(lambda: self.health().level == "ok")
+
+    def health(self) -> NodeHealth:
+        return NodeHealth.from_status(self.node.status())
+
+    def ask_policy(self, client: str = "192.0.2.7") -> None:
+        request = f"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address={client}\n"
+        self.send_to_policy(f"{request}sender=a@example.net\nrecipient=b@example.org\n\n")
+
+    def send_to_policy(self, text: str) -> None:
+        with socket.create_connection(("127.0.0.1", self._policy), timeout=5) as sock:
+            sock.sendall(text.encode())
+            sock.recv(1024)
+
+    def ask_as_worker(self, client: str = "192.0.2.8") -> None:
+        self.worker.greylist.check(client=client, sender="a@example.net", recipient="b@example.org", deadline=0.5)
+
+    def connect_to_quarantine(self) -> smtplib.LMTP:
+        return smtplib.LMTP("127.0.0.1", self._lmtp, local_hostname="test", timeout=5)
+
+    def send_mail(self) -> None:
+        with self.connect_to_quarantine() as lmtp:
+            lmtp.sendmail("a@example.net", ["b@example.org"], f"Subject: {next(self._numbers)}\r\n\r\nspam\r\n")
+
+    def change_table(self) -> None:
+        """This also gives work to the audit log and the event log."""
+        self.node.files.put("a.txt", f"{next(self._numbers)}\n", force=True)
+
+    def log_entry(self) -> None:
+        self.node.maillog.write("test", "Seen")
+
+    @contextmanager
+    def busy(self) -> Iterator[None]:
+        """Keep giving work to every job. The clients go on after an error, as Postfix does."""
+        done = threading.Event()
+
+        def repeat(work: Callable[[], None]) -> None:
+            while not done.wait(0.2):
+                with suppress(OSError, RaftclusterError):
+                    work()
+
+        works = (self.ask_policy, self.ask_as_worker, self.send_mail, self.change_table, self.log_entry)
+        threads = [threading.Thread(target=repeat, args=(work,)) for work in works]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            for thread in threads:
+                thread.join()
+
+    def wait_for_clock(self, seconds: float) -> None:
+        """Wait until the node has judged its jobs for this long, and assert that none is in trouble meanwhile."""
+        end = self.node.supervision.jobs.now + seconds
+
+        def has_passed() -> bool:
+            assert self.node.supervision.troubles() == {}
+            return self.node.supervision.jobs.now >= end
+
+        eventually(has_passed)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))  # There is no main.cf, so the Postfix of this host is left out.
+    with ExitStack() as running:
+        yield Site(tmp_path, running)
+
+
+def show_and_recover(site: Site, words: Mapping[Place, str], fault: Callable[[threading.Event], None]) -> None:
+    """Have `fault` precede each of these functions, until the health has the words of each, and then end it."""
+    is_over = threading.Event()
+
+    def faulty(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            if not is_over.is_set():
+                fault(is_over)
+            return function(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch, site.busy():
+        for owner, name in words:
+            patch.setattr(owner, name, faulty(getattr(owner, name)))
+        site.node.backups.schedule(site.folder / "backups")
+        try:
+            for text in words.values():
+                eventually(lambda text=text: text in site.health().summary, what=text)
+            assert site.health().level != "ok"
+        finally:
+            is_over.set()
+        eventually(lambda: site.health().level == "ok", what="the recovery")
+
+
+def test_jobs_that_fail_with_an_unknown_exception(site: Site) -> None:
+    def fail(is_over: threading.Event) -> None:
+        raise PlantedError
+
+    words = {
+        POLICY: "checks of Postfix are not decided: the attempts keep failing with PlantedError",
+        WORKERS: "calls on the workers socket are not answered: the attempts keep failing with PlantedError",
+        HOLDING: "the quarantine takes no mail: the attempts keep failing with PlantedError",
+        TABLES: "files/: PlantedError",
+        MAIL_LOG: "raftcluster-maillog has failed with PlantedError",
+        EXPORT: "raftcluster-export has failed with PlantedError",
+        EVENTS: "events.log: the attempts keep failing with PlantedError",
+        BACKUP: "raftcluster-backup has failed with PlantedError",
+    }
+    show_and_recover(site, words, fail)
+
+
+def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: Site) -> None:
+    def fail(is_over: threading.Event) -> None:
+        raise PlantedLibraryError("it is planted")
+
+    words = {
+        WORKERS: "calls on the workers socket are not answered: the attempts keep failing with the error planted",
+        POLICY: "without the cluster",
+        RECEIVING: "the quarantine takes no mail: the attempts keep failing with the error planted",
+        READING: "the configuration is not applied: the attempts keep failing with the error planted",
+        MAIL_LOG: "raftcluster-maillog has failed with PlantedLibraryError",
+        EXPORT: "raftcluster-export has failed with PlantedLibraryError",
+        AUDIT: "changes are not recorded as events: the attempts keep failing with the error planted",
+        BACKUP: "the scheduled backup has failed",
+    }
+    show_and_recover(site, words, fail)
+
+
+def hang(is_over: threading.Event) -> None:
+    is_over.wait()
+
+
+def test_jobs_that_hang(site: Site) -> None:
+    words = {
+        POLICY: "checks of Postfix are not decided: a step has not advanced",
+        WORKERS: "calls on the workers socket are not answered: a step has not advanced",
+        HOLDING: "the quarantine takes no mail: a step has not advanced",
+        TABLES: "keeps its previous shared tables: a step has not advanced",
+        MAIL_LOG: "the mail log is not written: a step has not advanced",
+        EXPORT: "the mail log is not exported",
+        EVENTS: "events.log: a step has not advanced",
+        BACKUP: "the scheduled backup hangs",
+    }
+    show_and_recover(site, words, hang)
+
+
+def test_jobs_that_hang_at_an_earlier_step(site: Site) -> None:
+    words = {
+        RECEIVING: "the quarantine takes no mail: a step has not advanced",
+        AUDIT: "changes are not recorded as events: a step has not advanced",
+    }
+    show_and_recover(site, words, hang)
+
+
+def test_verdicts_that_do_not_reach_the_mail_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise PlantedError
+
+    with site.busy():
+        with monkeypatch.context() as patch:
+            patch.setattr(site.node.greylist, "decided_many", fail)
+            eventually(lambda: "verdicts are not logged" in site.health().summary)
+        eventually(lambda: site.health().level == "ok")
+
+
+def test_events_are_written_when_their_file_works_again(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise PermissionError(13, "Permission denied")
+
+    eventually(lambda: any(each["event"] == "leader-changed" for each in raftcluster.read_events(site.folder / "mx1")))
+    with monkeypatch.context() as patch:
+        patch.setattr(*EVENTS, fail)
+        site.node.config.set("only/change", 1)
+        eventually(lambda: "'Permission denied'" in site.health().summary)
+    eventually(lambda: site.health().level == "ok")
+    assert sum("only/change" in each["message"] for each in raftcluster.read_events(site.folder / "mx1")) == 1
+
+
+def test_bad_input_and_a_slow_backup_raise_no_alarm(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    is_judged = threading.Event()
+    content = site.node.backups._content
+
+    def slow_content(with_mail: bool) -> Iterator[bytes]:
+        while not is_judged.wait(0.05):
+            yield b""
+        yield from content(with_mail)
+
+    monkeypatch.setattr(site.node.backups, "_content", slow_content)
+    site.node.backups.schedule(site.folder / "backups")
+    for _ in range(jobs.FAILURES):
+        site.send_to_policy("nonsense\n\n")
+        with pytest.raises(Rejected):
+            site.ask_as_worker(client="no address")
+        lmtp = site.connect_to_quarantine()
+        lmtp.send(b"\xff\0\r\nLHLO a\r\nMAIL FROM:<\xff>\r\nMAIL FROM:<>\r\nRCPT TO:<b@example.org>\r\nDATA\r\nhalf")
+        lmtp.close()
+    try:
+        site.wait_for_clock(HANG_SECONDS + 1)
+    finally:
+        is_judged.set()
+    eventually(lambda: site.node.backups.status()["files"])
+
+
+def test_a_pause_of_the_machine_is_no_hang(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    track = AlarmMonitor._track
+
+    def track_after_a_pause(monitor: AlarmMonitor, sample: Any) -> None:
+        monitor._stepped_at = time.monotonic() - 3600
+        track(monitor, sample)
+
+    monkeypatch.setattr(jobs, "HANG_SECONDS", 30.0)
+    monkeypatch.setattr(AlarmMonitor, "_track", track_after_a_pause)
+    with jobs.Job(site.node.supervision.jobs, "it is not done").step():
+        site.wait_for_clock(1)
