@@ -16,7 +16,7 @@ from typing import Any, Final
 import click
 
 from raftcluster.cli.app_module import import_app_module
-from raftcluster.cli.common import data_directory
+from raftcluster.cli.common import VariableOption, data_directory
 from raftcluster.errors import Rejected
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
@@ -31,6 +31,7 @@ _FORMS: Final = (
 
 app_option = click.option(
     "--app",
+    cls=VariableOption,
     metavar="MODULE:NAME",
     envvar="RAFTCLUSTER_APP",
     show_envvar=True,

@@ -21,9 +21,18 @@ import click
 from raftcluster.assembly.client import Client
 from raftcluster.cli import output
 from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
-from raftcluster.internal.arguments import spell_address, to_address, to_seconds, to_text, with_brackets
+from raftcluster.internal.arguments import (
+    SWITCH_REMEDY,
+    spell_address,
+    to_address,
+    to_seconds,
+    to_switch,
+    to_text,
+    with_brackets,
+)
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.progress import occasionally
+from raftcluster.internal.variables import read_variable
 
 TYPED_BYTES: Final = 64 * KIB
 """A password, or a token with the comments before it, may be this long."""
@@ -32,7 +41,6 @@ TYPED_BYTES: Final = 64 * KIB
 DIRECTORY = "/var/lib/raftcluster"
 ERROR_KEYS: Final = "raftcluster.error-keys"
 """Under this key of the context's `meta`, a command may leave further keys for the JSON of its error."""
-_SWITCH = {"on": True, "yes": True, "true": True, "1": True, "off": False, "no": False, "false": False, "0": False}
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -192,6 +200,23 @@ class Address(_ParamType):
 # ---- options
 
 
+class VariableOption(click.Option):
+    """An option whose environment variable may end in a comment."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        """Return the text that click is to convert, or None if the variable is empty."""
+        value = read_variable(str(self.envvar))
+        if not value.strip():
+            return None
+        if not self.is_flag:
+            return value
+        # The versions of click differ in the words that they take for a flag, but all know 1 and 0.
+        is_on = to_switch(value)
+        if is_on is None:
+            raise click.BadParameter(f"{self.envvar}={value!r} is neither yes nor no; {SWITCH_REMEDY}", ctx, self)
+        return "1" if is_on else "0"
+
+
 def options(*each: Callable[[F], F]) -> Callable[[F], F]:
     """Several options as one decorator, in the order of the help."""
 
@@ -240,11 +265,6 @@ def json_or_text(value: str) -> Any:
         return json.loads(value)
     except (ValueError, RecursionError):
         return value
-
-
-def to_switch(text: str, otherwise: Any) -> Any:
-    """The truth value of `on`, `no`, `1` and the like."""
-    return _SWITCH.get(text.strip().lower(), otherwise)
 
 
 def secret(what: str) -> str:

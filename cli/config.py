@@ -24,13 +24,12 @@ from raftcluster.cli.common import (
     if_needed_option,
     progress,
     reason_option,
-    to_switch,
     until_interrupted,
 )
 from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import plain_name, read_limited, to_text
+from raftcluster.internal.arguments import plain_name, read_limited, to_switch, to_text
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
 _QUOTE = "[\"'\u201c\u201e]"

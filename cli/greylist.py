@@ -27,13 +27,13 @@ from raftcluster.cli.common import (
     progress,
     reason_option,
     terminal_progress,
-    to_switch,
 )
 from raftcluster.cli.greylist_exemptions import exemptions
 from raftcluster.cli.greylist_lists import lists
 from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
+from raftcluster.internal.arguments import to_switch
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 

@@ -12,7 +12,7 @@ from raftcluster.cli import output
 from raftcluster.cli.backup import backup, recover, restore
 from raftcluster.cli.certs import certs
 from raftcluster.cli.cluster import init, join, rejoin, status, transfer
-from raftcluster.cli.common import DIRECTORY, Command, Commands
+from raftcluster.cli.common import DIRECTORY, Command, Commands, VariableOption
 from raftcluster.cli.config import config
 from raftcluster.cli.destroy import destroy
 from raftcluster.cli.discovery import add, discover, preflight
@@ -61,6 +61,7 @@ class _Main(Commands):
     "-C",
     "--dir",
     "directory",
+    cls=VariableOption,
     type=click.Path(path_type=Path, readable=False),
     default=DIRECTORY,
     envvar="RAFTCLUSTER_DIR",

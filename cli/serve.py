@@ -5,15 +5,18 @@ from __future__ import annotations
 import logging
 import os
 import signal
+from functools import partial
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 import raftcluster
 from raftcluster.assembly import defaults
 from raftcluster.cli.app import app_option, load_app
-from raftcluster.cli.common import Address, Duration, Size, data_directory
+from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import LogWriter
+from raftcluster.internal.variables import without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -25,13 +28,14 @@ _SECTIONS = {
 }
 """The help shows these options under these headings, and all others after them."""
 _DETAILS = """\
-An option overrides its variable, and an empty variable counts as unset. A misspelt variable raises the alarm
-`variables`.
+An option overrides its variable, and an empty variable counts as unset. The variable of a flag takes yes or no. A
+misspelt variable raises the alarm `variables`.
 
 At its start, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
 stops, it hands over the leadership if it is the leader. If it is one of two voters, it also gives up its vote until it
 is back.
 """
+_option = partial(click.option, cls=VariableOption)
 
 
 class _Serve(click.Command):
@@ -47,6 +51,15 @@ class _Serve(click.Command):
             option.envvar = f"RAFTCLUSTER_{option.name}".upper()
             option.show_envvar = True
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Leave out a comment in RAFTCLUSTER_OPTIONS, whose words the unit puts at the end of the command line."""
+        value = os.environ.get("RAFTCLUSTER_OPTIONS", "")
+        words = value.split()
+        # Without a space after it, the # may begin the value of an option.
+        if "# " in value and args[-len(words) :] == words:
+            args = args[: -len(words)] + without_comment(value).split()
+        return super().parse_args(ctx, args)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write one list for each section."""
         rows = {each.opts[0]: row for each in self.get_params(ctx) if (row := each.get_help_record(ctx))}
@@ -59,22 +72,22 @@ class _Serve(click.Command):
 
 @click.command(cls=_Serve, epilog=_DETAILS)
 @app_option
-@click.option(
+@_option(
     "--policy",
     default=defaults.POLICY_ADDRESS,
     show_default=True,
     help="Address of the policy server for Postfix: inet:HOST:PORT, unix:/PATH, or none.",
 )
-@click.option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answers to Postfix.")
-@click.option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
-@click.option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
-@click.option("--read-group", help="Group that may read the status.")
-@click.option("--change-group", help="Group that may also change the configuration and the greylist.")
-@click.option(
+@_option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answers to Postfix.")
+@_option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
+@_option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
+@_option("--read-group", help="Group that may read the status.")
+@_option("--change-group", help="Group that may also change the configuration and the greylist.")
+@click.option(  # The shell that runs the command knows its comments.
     "--alarm-command",
     help="Shell command that one member runs when an alarm begins or ends. It gets the text on standard input.",
 )
-@click.option(
+@_option(
     "--web",
     type=Address(),
     is_flag=False,
@@ -82,47 +95,47 @@ class _Serve(click.Command):
     metavar="[HOST:PORT]",
     help=f"Serve the status page, /metrics, /live and /ready over HTTPS; without an address at {WEB}.",
 )
-@click.option(
+@_option(
     "--files",
     type=click.Path(),
     metavar="DIR",
     help="Folder to which the node writes the shared tables; see `raftcluster files`.",
 )
-@click.option(
+@_option(
     "--quarantine",
     type=Address(),
     help="Run the quarantine, and accept the mail to hold from Postfix by LMTP at this loopback address.",
 )
-@click.option(
+@_option(
     "--release",
     type=Address(),
     default=defaults.RELEASE_ADDRESS,
     show_default=True,
     help="SMTP server to which released mail is handed. It must not filter the mail again.",
 )
-@click.option(
+@_option(
     "--quarantine-size",
     type=Size(),
     default=f"{defaults.QUARANTINE_BYTES >> 30}G",
     show_default=True,
     help="Disk space that held mail may use on this host.",
 )
-@click.option("--name", help="With --peers: name of the cluster.")
-@click.option(
+@click.option("--name", help="With --peers: name of the cluster.")  # `_cluster_name` takes its comment off.
+@_option(
     "--peers",
     help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
     "with an empty data directory creates their cluster, or joins it.",
 )
-@click.option(
+@_option(
     "--observers", help="Further hosts that join as observers, written like --peers. Give every host the same list."
 )
-@click.option(
+@_option(
     "--secret-file",
     metavar="FILE",
     help="With --peers: file with the secret that all hosts share, of at least 32 random bytes.",
 )
-@click.option("--node", help="This host's name in --peers, if the node cannot find its entry by address or host name.")
-@click.option(
+@_option("--node", help="This host's name in --peers, if the node cannot find its entry by address or host name.")
+@_option(
     "--marks",
     type=click.Path(),
     metavar="DIR",
@@ -130,34 +143,32 @@ class _Serve(click.Command):
     "volume than the data directory.",
     show_default="beside the data directory",
 )
-@click.option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
-@click.option("--firewall", is_flag=True, help="Undo --no-firewall, and admit only members to the node's port.")
-@click.option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
-@click.option(
-    "--listen", type=Address(), help="Change the address to listen on for other nodes. The node remembers it."
-)
-@click.option(
+@_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
+@_option("--firewall", is_flag=True, help="Undo --no-firewall, and admit only members to the node's port.")
+@_option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
+@_option("--listen", type=Address(), help="Change the address to listen on for other nodes. The node remembers it.")
+@_option(
     "--advertise", type=Address(), help="Change the address at which other nodes reach this one. The node informs them."
 )
-@click.option(
+@_option(
     "--arbiter/--no-arbiter",
     default=None,
     help="Make this node an arbiter, which votes but answers no mail, or an ordinary node again.",
 )
-@click.option(
+@_option(
     "--give-up-vote/--keep-vote",
     default=True,
     show_default=True,
     help="If there are two voters, give up the vote before a stop, so that the other host can work alone.",
 )
-@click.option(
+@_option(
     "--nameserver",
     "nameservers",
     multiple=True,
     help="Name server for SPF and DNSBLs: ADDRESS[:PORT], system or none.",
     show_default="system",
 )
-@click.option(
+@_option(
     "--log-level",
     type=click.Choice(LEVELS, case_sensitive=False),
     default="info",
@@ -181,8 +192,7 @@ def serve(
     Most hosts need no option. Each option has an environment variable, which the systemd service reads from
     /etc/default/raftcluster.
     """
-    if firewall and no_firewall:
-        raise click.UsageError("give --firewall (RAFTCLUSTER_FIREWALL) or --no-firewall (RAFTCLUSTER_NO_FIREWALL)")
+    wants_firewall = _wants_firewall(firewall, no_firewall)
     writer = LogWriter()
     click.get_current_context().call_on_close(writer.close)
     logging.basicConfig(
@@ -193,8 +203,8 @@ def serve(
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
     settings |= load_app(app)
-    _report_misspelt_variables(settings, log)
-    settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=not no_firewall)
+    _report_mistaken_variables(settings, log)
+    settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings["roster"] is None:
         raftcluster.existing_node(data_directory(), mail=False)  # The option cannot take mail out of a cluster.
     address = None if policy == "none" else policy
@@ -208,24 +218,61 @@ def serve(
         return
     if listen or advertise:
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
-    if firewall or no_firewall:
-        raftcluster.set_firewall(data_directory(), firewall, progress=log.warning)
+    if wants_firewall is not None:
+        try:
+            raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
+        except raftcluster.Refusal as error:
+            if firewall or not wants_firewall:
+                raise
+            # Earlier releases have ignored this value, so a host that cannot use nftables must still start with it.
+            log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
     with service:
         if line := service.postfix_line:
             click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
         service.wait()
 
 
-def _report_misspelt_variables(settings: dict[str, Any], log: logging.Logger) -> None:
-    """Log each misspelt variable, and add the extension that raises their alarm to the node's `settings`."""
-    # An extension loads the parts of a node, which the other commands must not wait for.
-    from raftcluster.cli.variables import MisspeltVariables, find_misspellings
+def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
+    """Return whether the node is to have its firewall, or None if it is to keep the choice that it remembers."""
+    source_of = click.get_current_context().get_parameter_source
+    for source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT):
+        wishes = set()
+        if source_of("firewall") == source:
+            wishes.add(firewall)
+        if source_of("no_firewall") == source:
+            wishes.add(not no_firewall)
+        if len(wishes) == 1:
+            return wishes.pop()
+        if wishes and firewall:  # If both say no, the node starts, and has the alarm `variables`.
+            raise click.UsageError("give --firewall (RAFTCLUSTER_FIREWALL) or --no-firewall (RAFTCLUSTER_NO_FIREWALL)")
+    return None
 
-    if misspellings := find_misspellings(os.environ, [str(each.name) for each in serve.params]):
-        misspelt = MisspeltVariables(misspellings)
-        settings["extensions"] = [*settings.get("extensions", ()), misspelt]
-        for finding in misspelt.findings:
+
+def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) -> None:
+    """Log each mistake in the variables, and add the extension that raises their alarm to the node's `settings`."""
+    # An extension loads the parts of a node, which the other commands must not wait for.
+    from raftcluster.cli.variables import VariablesAlarm, find_mistakes
+
+    if findings := find_mistakes(os.environ, [str(each.name) for each in serve.params]):
+        settings["extensions"] = [*settings.get("extensions", ()), VariablesAlarm(findings)]
+        for finding in findings:
             log.warning("%s", finding)
+
+
+def _cluster_name(given: str | None, marks: str | None) -> str | None:
+    """Return the value of --name, without the comment that its variable may have.
+
+    Earlier releases have taken the comment for a part of the name. Such a cluster keeps that name. Under another one,
+    its members would not admit a host, and hosts that have lost their data would found a second cluster.
+    """
+    from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
+
+    is_variable = click.get_current_context().get_parameter_source("name") == ParameterSource.ENVIRONMENT
+    if given is None or not is_variable or without_comment(given) == given:
+        return given
+    if any("#" in known and known in given for known in known_clusters(data_directory(), marks)):
+        return given
+    return without_comment(given)
 
 
 def _roster(
@@ -233,6 +280,7 @@ def _roster(
 ) -> raftcluster.Roster | None:
     """Take the options of forming out of `settings`."""
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
+    given["name"] = _cluster_name(given["name"], settings["marks"])
     observers = settings.pop("observers") or ()
     node = settings.pop("node")
     missing = [f"--{name.replace('_', '-')} (RAFTCLUSTER_{name.upper()})" for name in given if not given[name]]

@@ -1,13 +1,15 @@
-"""Finds misspelt variables in the environment of `serve`, which would otherwise run without a setting unnoticed."""
+"""Finds mistakes in the variables of `serve`, which would otherwise run without a setting unnoticed."""
 
 from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from raftcluster.extension import Extension
+from raftcluster.internal.arguments import SWITCH_REMEDY, to_switch
+from raftcluster.internal.variables import without_comment
 
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
@@ -17,20 +19,46 @@ _LIKENESS: Final = 0.8
 _BEGINNING: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
 _SERVICE_LINK: Final = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")
 _LINK_SCHEMES: Final = ("tcp://", "udp://", "sctp://")
+_BEFORE_JOINED_COMMENT: Final = re.compile(r"""(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^#'"\\])+(?<![$\s])#\s""")
+"""This matches a shell command whose first # outside quotes ends a word, so that the shell sees no comment there."""
 
 
-class MisspeltVariables(Extension):
+class VariablesAlarm(Extension):
     """Raises the alarm `variables` for as long as the node runs."""
 
     name = "raftcluster-variables"
 
-    def __init__(self, misspellings: Mapping[str, str]) -> None:
-        """`misspellings` is the result of `find_misspellings`."""
-        self.findings = [f"{variable} is ignored: is {meant} meant?" for variable, meant in misspellings.items()]
+    def __init__(self, findings: Sequence[str]) -> None:
+        """`findings` is the result of `find_mistakes`."""
+        self.findings = findings
 
     def alarms(self) -> Mapping[str, str]:
         remedy = "correct or remove it, as in /etc/default/raftcluster, and restart the node"
         return {"variables": f"{' '.join(self.findings)} ({remedy})"}
+
+
+def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> list[str]:
+    """Return a sentence for each variable that does not have the effect that was probably meant.
+
+    None of these keeps the node from starting, because earlier releases have started with them. `options` are the names
+    of the options of `serve`.
+    """
+    misspellings = find_misspellings(environment, options)
+    findings = [f"{variable} is ignored: is {meant} meant?" for variable, meant in misspellings.items()]
+
+    def value_of(name: str) -> str:
+        return without_comment(environment.get(PREFIX + name, "")).strip()
+
+    if value_of("EXTENSION") and to_switch(value_of("EXTENSION")) is None:
+        findings.append(f"{PREFIX}EXTENSION is ignored: {SWITCH_REMEDY}.")
+    if to_switch(value_of("FIREWALL")) is False and to_switch(value_of("NO_FIREWALL")) is False:
+        findings.append(f"{PREFIX}FIREWALL and {PREFIX}NO_FIREWALL are ignored, because both say no: keep one of them.")
+    if _BEFORE_JOINED_COMMENT.match(environment.get(f"{PREFIX}ALARM_COMMAND", "")):
+        findings.append(
+            f"{PREFIX}ALARM_COMMAND seems to end in a comment, which has become a part of the command: "
+            "put the comment on a line of its own, or the word with the # in quotes."
+        )
+    return findings
 
 
 def find_misspellings(environment: Mapping[str, str], options: Collection[str]) -> dict[str, str]:

@@ -17,6 +17,11 @@ _HOST_AND_PORT: Final = re.compile(r"(.*\]|[^:]*):0*([0-9]{1,5})")
 _HOST: Final = re.compile(r"[^\s\[\]]+")
 _SCHEME: Final = re.compile(r"^(inet:|[a-z]+://)")
 _LAST_PORT: Final = 65_535
+_SWITCHES: Final = {
+    **dict.fromkeys(("yes", "y", "true", "t", "on", "1"), True),
+    **dict.fromkeys(("no", "n", "false", "f", "off", "0"), False),
+}
+SWITCH_REMEDY: Final = "write yes or no; true and false, on and off, and 1 and 0 mean the same"
 _UNITS: Final = {
     word: seconds
     for seconds, words in {
@@ -163,6 +168,11 @@ def to_seconds(given: str, name: str) -> float:
         raise invalid(name, given, "give a duration such as 90, 30s, 5m, 1h30m, 2d or 5w")
     seconds = round(math.fsum(float(number) * _UNITS[unit] for number, unit in re.findall(_AMOUNT, text)), 9)
     return int(seconds) if seconds.is_integer() and seconds < 2**53 else seconds
+
+
+def to_switch(text: str, otherwise: Any = None) -> Any:
+    """Return True for a word such as "yes", "on" or "1", False for its opposite, and `otherwise` for any other text."""
+    return _SWITCHES.get(text.strip().lower(), otherwise)
 
 
 def to_count(given: object, name: str) -> int:

@@ -12,10 +12,11 @@ leaves it unused.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
+from raftcluster.internal.arguments import to_switch
+from raftcluster.internal.variables import read_variable
 from raftcluster.native.sources import checksum
 
 VARIABLE: Final = "RAFTCLUSTER_EXTENSION"
@@ -25,7 +26,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def is_turned_off() -> bool:
     """Return True if the environment asks to leave the extension unused."""
-    return os.environ.get(VARIABLE, "").strip().lower() in ("off", "no", "false", "0")
+    return to_switch(read_variable(VARIABLE)) is False
 
 
 def _load() -> tuple[Any, str]:

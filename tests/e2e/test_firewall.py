@@ -141,12 +141,22 @@ def test_a_table_that_cannot_be_deleted_is_an_alarm_until_it_is_gone(four: Hosts
     assert "the firewall stays on" in (tmp_path / "mx1.log").read_text()
     node.stop()
 
-    for variable, is_open in ("RAFTCLUSTER_NO_FIREWALL=1", True), ("RAFTCLUSTER_FIREWALL=1", False):
-        node.wrapper = ("env", variable)
+    is_open_with = {"NO_FIREWALL=1": True, "FIREWALL=1": False, "FIREWALL=no": True, "NO_FIREWALL=0": False}
+    for variable, is_open in is_open_with.items():
+        node.wrapper = ("env", f"RAFTCLUSTER_{variable}")
         node.serve()
         assert connects(four, UNINVITED, 1) == is_open
         assert "firewall" not in node.asked("status")["alarms"]
         node.stop()
+
+
+def test_a_host_that_cannot_use_nftables_starts_with_a_variable_that_was_ignored(four: Hosts, tmp_path: Path) -> None:
+    node = RaftNode(four, 1, tmp_path)
+    node.said("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
+    node.wrapper = (*WITHOUT_NET_ADMIN, "env", "RAFTCLUSTER_NO_FIREWALL=0")
+    node.serve()
+    assert "asks for the firewall, which cannot be turned on" in (tmp_path / "mx1.log").read_text()
+    node.stop()
 
 
 def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(four: Hosts, tmp_path: Path) -> None:

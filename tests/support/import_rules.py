@@ -35,6 +35,7 @@ PURE_STDLIB = frozenset(
 
 PACKAGES = {
     "internal": "",
+    "native": "",
     "storage": "",
     "transport": "",
     "consensus": "storage transport",
@@ -88,6 +89,8 @@ CLI_IMPORTS = (
     "raftcluster.internal.arguments",
     "raftcluster.internal.limits",
     "raftcluster.internal.progress",
+    "raftcluster.internal.variables",
+    "raftcluster.lifecycle.forming.known_clusters",
     "raftcluster.lifecycle.stopped_host",
     "raftcluster.lifecycle.teardown_watch",
     "raftcluster.mail.files.limits",

@@ -97,6 +97,10 @@ class Mark:
         if os.path.lexists(self.file):
             self.file.unlink(missing_ok=True)
 
+    def cluster(self) -> str:
+        """Return the name of the cluster in the mark, or "" if there is none."""
+        return str((self._read() or {}).get("cluster", ""))
+
     def reason_not_to_found(self, cluster: str) -> str:
         """Return why this host must not take part in founding a cluster of this name, or "" if it may."""
         content = self._unwritten or self._read()

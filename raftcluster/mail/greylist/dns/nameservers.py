@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, spell_address, to_address, with_brackets
+from raftcluster.internal.variables import read_variable
 from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 VARIABLE: Final = "RAFTCLUSTER_NAMESERVERS"
@@ -43,7 +44,7 @@ class Nameservers(NamedTuple):
         """
         subject = VARIABLE if given is None else "nameserver"
         if given is None:
-            given = os.environ.get(VARIABLE, "").strip() or "system"
+            given = read_variable(VARIABLE).strip() or "system"
         words = (given if isinstance(given, str) else " ".join(map(str, given))).replace(",", " ").split()
         keyword = " ".join(words).lower()  # Addresses keep their case, because a zone is the name of an interface.
         if keyword in ("", "none"):
