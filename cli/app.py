@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import inspect
+import os
 import shlex
 from collections.abc import Mapping
 from types import ModuleType
@@ -15,8 +16,8 @@ from typing import Any, Final
 
 import click
 
-from raftcluster.cli.app_module import import_app_module
-from raftcluster.cli.common import VariableOption, data_directory
+from raftcluster.cli.app_module import import_app_module, is_path
+from raftcluster.cli.common import VariableOption, data_directory, progress
 from raftcluster.errors import Rejected
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
@@ -40,7 +41,9 @@ app_option = click.option(
 
 
 def load_app(app: str | None, *keys: str) -> dict[str, Any]:
-    """Import what `--app` names, and return it as keyword arguments for the library. Without `app` there are none.
+    """Import what `--app` names, and return it as keyword arguments for the library.
+
+    Without `app`, the program of the service is imported, if the command works on the service's data directory.
 
     Args:
         app: The value of the option.
@@ -50,7 +53,7 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
         Rejected: The module cannot be imported, or has nothing usable under that name.
     """
     if app is None:
-        return {}
+        return _load_app_of_service(keys)
     place, _, name = app.strip().rpartition(":")
     if not place or not name.isidentifier():
         remedy = "write it with a colon and without a call, as in shop.cluster:app or ./limits.py:Limits"
@@ -68,6 +71,22 @@ def serve_command(app: str | None) -> str:
 def as_typed(app: str | None) -> str:
     """Return the option with a space before it, for the end of a command line; "" if it was not given."""
     return "" if app is None else f" --app {shlex.quote(app)}"
+
+
+def _load_app_of_service(keys: tuple[str, ...]) -> dict[str, Any]:
+    from raftcluster.lifecycle.service_file import service_setting  # Most commands start faster without it.
+
+    app = service_setting(data_directory(), "app")
+    if not app:
+        return {}
+    if is_path(app.rpartition(":")[0]):
+        app = os.path.join(os.sep, app)  # The service runs in the root folder, and not in that of this command.
+    try:
+        return load_app(app, *keys)
+    except (Rejected, OSError, ValueError) as error:
+        # The service may have other rights and another PYTHONPATH. A command that needs the classes will say so.
+        progress(f"warning: going on without the service's program {app!r}: {error}")
+        return {}
 
 
 def _attribute(module: ModuleType, name: str) -> object:

@@ -26,11 +26,16 @@ _CODE_SUFFIXES: Final = (".py", ".pyc", ".so")
 
 def import_app_module(place: str) -> ModuleType:
     """Import the module with this name or path. Raises `Rejected` with the reason if that fails."""
-    if place.endswith(".py") or os.sep in place:
+    if is_path(place):
         return _import_file(place)
     if not all(word.isidentifier() for word in place.split(".")):
         raise _refusal(f"{place!r} is not the name of a module", "write it as for `import`, or give a file's path")
     return _import(place)
+
+
+def is_path(place: str) -> bool:
+    """Return True if a MODULE is the path of a file, and False if it is the name of a module."""
+    return place.endswith(".py") or os.sep in place
 
 
 def _import_file(place: str) -> ModuleType:

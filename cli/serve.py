@@ -202,7 +202,8 @@ def serve(
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
-    settings |= load_app(app)
+    if app is not None:  # Unlike the other commands, this one takes nothing from the service's file by itself.
+        settings |= load_app(app)
     _report_mistaken_variables(settings, log)
     settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings["roster"] is None:

@@ -91,6 +91,7 @@ CLI_IMPORTS = (
     "raftcluster.internal.progress",
     "raftcluster.internal.variables",
     "raftcluster.lifecycle.forming.known_clusters",
+    "raftcluster.lifecycle.service_file",
     "raftcluster.lifecycle.stopped_host",
     "raftcluster.lifecycle.teardown_watch",
     "raftcluster.mail.files.limits",

@@ -1,0 +1,67 @@
+"""Reads the service's file of variables for a command in a shell, which does not have these variables."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+from raftcluster.hosts.installation import paths
+from raftcluster.internal.variables import without_comment
+
+_ASSIGNMENT: Final = re.compile(
+    r"""
+    ^[ \t]* (?:export[ \t]+)? (?P<name>\w+) [ \t]*=[ \t]*
+    (?: '(?P<single>[^']*)' | "(?P<double>(?:\\[\s\S]|[^"\\])*)" | (?P<bare>(?:\\[\s\S]|[^\\\n])*) )
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
+"""This matches a line as systemd reads it, or as the shell does on a host without systemd."""
+
+
+def service_setting(directory: Path, name: str) -> str:
+    """Return the value that the service's file gives an option of `serve`, such as "app".
+
+    The result is "" if the file gives none or cannot be read, and if the service has another data directory.
+    """
+    if not _is_directory_of_service(directory):
+        return ""
+    try:
+        variables = _variables(os.fsdecode(Path(paths.OPTIONS).read_bytes()))
+    except OSError:
+        return ""
+    value = variables.get(f"RAFTCLUSTER_{name.upper()}", "")
+    option = f"--{name.replace('_', '-')}"
+    with suppress(ValueError):  # A quote is not closed.
+        for word, following in pairwise([*shlex.split(variables.get("RAFTCLUSTER_OPTIONS", "")), ""]):
+            if word == option:
+                value = following
+            elif word.startswith(f"{option}="):
+                value = word.partition("=")[2]
+    return value
+
+
+def _variables(text: str) -> dict[str, str]:
+    variables = {}
+    for found in _ASSIGNMENT.finditer(text):
+        if found["single"] is not None:
+            value = found["single"]
+        elif found["double"] is not None:
+            value = re.sub(r'\\(?:\n|([$`"\\]))', r"\1", found["double"])
+        else:
+            value = re.sub(r"\\(?:\n|(.))", r"\1", found["bare"])
+        variables[found["name"]] = without_comment(value).strip()
+    return variables
+
+
+def _is_directory_of_service(directory: Path) -> bool:
+    own = paths.DIRECTORY
+    # A push may choose another directory. It installs the program in PREFIX/releases/ID/venv.
+    with suppress(OSError, ValueError):
+        own = (Path(sys.prefix).parent.parent.parent / "directory").read_text().strip()
+    return os.path.realpath(own) == os.path.realpath(directory)
