@@ -26,6 +26,7 @@ from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.mail.quarantine.room import cluster_alarm
 from raftcluster.mail.quarantine.search.reading import read_next_to_expire
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER
 from raftcluster.status import ClusterOverview
 from raftcluster.verification.report import VerificationReport
 
@@ -55,7 +56,7 @@ class QuarantineExtension(Extension, Perishable):
 
     name = "quarantine"
     calls = CALLS
-    folders = (FOLDER, FORMER_FOLDER, INDEX_FOLDER)
+    folders = (FOLDER, FORMER_FOLDER, INDEX_FOLDER, UNACKNOWLEDGED_FOLDER)
     audit_trails = (audit.QuarantineTrail(),)
     event_kinds = audit.EVENT_KINDS
 
@@ -86,7 +87,7 @@ class QuarantineExtension(Extension, Perishable):
         if self._holding is not None:
             self.held_mail = self._open_held_mail(context, self._holding)
             self._parts.callback(self.held_mail.close)
-            self._former_mail = FormerMail(context, self.held_mail.store)
+            self._former_mail = FormerMail(context, self.held_mail.store, self.held_mail.unacknowledged)
         self.census = Census(
             context.host,
             context.links,

@@ -43,6 +43,7 @@ from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
 from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.status import OptionalStatus
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport import sockets
@@ -89,6 +90,7 @@ class HeldMail:
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
             )
         self.store = MessageStore(folder, size)
+        self.unacknowledged = Unacknowledged(self.store)
         self.copies = Copies(host, links, local, self.store, members)
         self._only_copies = OnlyCopies(host.id, members, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
@@ -137,6 +139,7 @@ class HeldMail:
                     id=ident,
                     deadline=QUARANTINE_CAPTURE_SECONDS,
                 )
+        self.unacknowledged.acknowledge(ident)
         self._report(ident, envelope, first)
         return ident
 
@@ -206,7 +209,7 @@ class HeldMail:
                 ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
                 protection.enter_context(self.copies.capturing(ident))
                 with self.room.reserved(0 if ident in self.store else len(message), QUARANTINE_CAPTURE_SECONDS):
-                    self.store.put(ident, message)
+                    self.unacknowledged.put(ident, message)
             yield ident
 
     def _report(self, ident: str, envelope: Envelope, headers: dict[str, str]) -> None:

@@ -3,7 +3,8 @@
 After a `restore` or a `recover`, a host may have files of mail that came later than the state from which the cluster
 was made. Without a record they would be deleted like discarded mail. They are moved to a folder of their own instead,
 and an alarm lasts until the administrator has emptied that. If `rejoin` has saved the former cluster's record of a
-message, its envelope is written beside it.
+message, its envelope is written beside it. A message that this host is known never to have acknowledged is deleted
+instead, because the mail server will send it again. It then gets an id of this cluster's time.
 
 An id begins with the time of its message. So the later mail has the ids between the newest one that the cluster has
 inherited and its founding. A host that comes from another cluster may have gone on holding mail there, so the files
@@ -33,6 +34,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.storage.directory import replace_file, sync_directory
 from raftcluster.storage.former_records import read_records
 
@@ -66,10 +68,11 @@ class _Inheritance(NamedTuple):
 class FormerMail(Background):
     """Compares the files of `store` with the records as soon as the node has a quorum, and then now and again."""
 
-    def __init__(self, context: NodeContext, store: MessageStore) -> None:
+    def __init__(self, context: NodeContext, store: MessageStore, unacknowledged: Unacknowledged) -> None:
         super().__init__("former-mail")
         self._context = context
         self._store = store
+        self._unacknowledged = unacknowledged
         self._folder = context.directory / FORMER_FOLDER
         self._has_files = False
         self._failure = ""
@@ -80,7 +83,8 @@ class FormerMail(Background):
         """Return the alarms by their codes. Never waits."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
-            "it cannot be released (deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files; "
+            "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still will "
+            "(deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files; "
             "a file ID.envelope, if there is one, names the sender and the recipients)"
         )
         text = self._failure or (found if self._has_files else "")
@@ -106,11 +110,18 @@ class FormerMail(Background):
     def _set_aside(self) -> None:
         inheritance = self._inheritance()
         former: set[str] = set()
+        deferred: set[str] = set()
         with closing(self._store.walk()) as parts:
             for ids in parts:
+                # The marks are read first, because a retry gets its record before it loses its mark.
+                deferred.update(self._unacknowledged.among(ids))
                 former.update(self._former_among(ids, inheritance))
                 if self._closed.wait(_REST_SECONDS):
                     return
+        for ident in former & deferred:
+            self._unacknowledged.delete(ident)
+        self._unacknowledged.remove_outdated()
+        former -= deferred
         if not former:
             return
         self._folder.mkdir(mode=0o700, exist_ok=True)

@@ -1,0 +1,155 @@
+"""Mail that Postfix still has is not called held in a new cluster, and mail that was acknowledged always is."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import raftcluster
+from raftcluster import Node
+from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.mail.quarantine import held_mail
+from raftcluster.mail.quarantine.copies import former_mail
+from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER, Unacknowledged
+from tests.mail.quarantine.test_backup import HOLDING, address, hold, message, restore
+from tests.support.clusters import Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+IDENT = "a" * 32
+STEPS = ["defer", "hold", "hold by an old release", "expire", "restart", "tidy", "delete"]
+
+
+def set_aside(node: Node) -> set[bytes]:
+    """Wait until the node has compared its files with the records, and return the messages that it has set aside."""
+    searcher = node._mail_extensions("quarantine").quarantine._former_mail
+    assert searcher is not None
+    eventually(lambda: searcher._next_comparison, what="the files were compared")
+    return {file.read_bytes() for file in node.directory.path.glob("quarantine-former/*.eml")}
+
+
+@pytest.mark.parametrize("end", ["stop", "crash"])
+def test_mail_that_was_deferred_without_a_quorum_is_held_once_after_recover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    deferred = message("deferred")
+    with Cluster(tmp_path, 2, **HOLDING) as cluster:
+        survivor = 1 - cluster.leader()
+        node = cluster.nodes[survivor]
+        cluster.stop(1 - survivor)
+        eventually(lambda: node.status()["leader"] is None, what="the quorum is lost")
+        with monkeypatch.context() as patch:
+            patch.setattr(held_mail, "QUARANTINE_CAPTURE_SECONDS", 0.1)
+            if end == "crash":
+                # The files are put back below as they were when the capture began.
+                capture = node.quarantine.capture
+
+                def copy_and_capture(*arguments: object, **more: object) -> None:
+                    for name in ("quarantine", UNACKNOWLEDGED_FOLDER):
+                        shutil.copytree(cluster.path(survivor) / name, tmp_path / "crashed" / name)
+                    capture(*arguments, **more)  # type: ignore[arg-type]
+
+                patch.setattr(node.quarantine, "capture", copy_and_capture)
+            with pytest.raises((Unavailable, OutcomeUnknown)):
+                hold(node, deferred)
+        cluster.stop(survivor)
+        for folder in tmp_path.glob("crashed/*"):
+            shutil.rmtree(cluster.path(survivor) / folder.name)
+            folder.rename(cluster.path(survivor) / folder.name)
+        assert run(cluster.path(survivor), "recover", "--confirm", "test").returncode == 0
+
+        node = cluster.start(survivor)
+        assert set_aside(node) == set()
+        assert os.listdir(cluster.path(survivor) / "quarantine") == []
+        ident = hold(node, deferred)
+        assert [each.id for each in node.quarantine.list().messages] == [ident]
+        assert os.listdir(cluster.path(survivor) / UNACKNOWLEDGED_FOLDER) == []
+
+
+@pytest.mark.parametrize("way", ["rejoined", "copied"])
+def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    def defer(content: bytes) -> None:
+        def fail(*arguments: object, **more: object) -> None:
+            raise Unavailable("there is no quorum")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(node.quarantine, "show", fail)
+            with pytest.raises(Unavailable):
+                hold(node, content)
+
+    monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    deferred, retried, repeated = map(message, ("deferred", "retried", "repeated"))
+    raftcluster.init(old, cluster="mail", node="mx1", listen=address())
+    with Node.open(old, **HOLDING) as node:
+        node.backup(tmp_path / "backup")
+        defer(deferred)
+        defer(retried)
+        hold(node, retried)
+        hold(node, repeated)
+        defer(repeated)
+        assert set_aside(node) == set()
+    restore(new, tmp_path / "backup")
+    if way == "copied":
+        shutil.copytree(old / "quarantine", new / "quarantine")
+
+    with ExitStack() as running:
+        node = running.enter_context(Node.open(new, **HOLDING))
+        if way == "rejoined":
+            raftcluster.rejoin(old, address=node.mesh.address, token=str(node.members.invite("mx2")), node="mx2")
+            node = running.enter_context(Node.open(old, **HOLDING))
+            assert set_aside(node) == {retried, repeated}
+        else:
+            assert set_aside(node) == {deferred, retried, repeated}, "the copy may be older than an acknowledgement"
+        alarm = eventually(lambda: node.status()["alarms"].get("quarantine-former"))
+        assert "cannot rule out that Postfix has sent some of it again" in alarm
+
+
+@given(st.lists(st.sampled_from(STEPS), max_size=8))
+def test_a_file_is_marked_exactly_while_it_was_never_acknowledged(steps: list[str]) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        store = MessageStore(Path(folder, "quarantine"), 100)
+        marks = Unacknowledged(store)
+        is_acknowledged = False
+        may_be_under_way = False
+        for number, step in enumerate(steps):
+            match step:
+                case "defer":
+                    marks.put(IDENT, b"mail")
+                    may_be_under_way = True
+                case "hold":
+                    marks.put(IDENT, b"mail")
+                    marks.acknowledge(IDENT)
+                    is_acknowledged = True
+                case "hold by an old release":
+                    store.put(IDENT, b"mail")
+                    # A change of the release takes longer than a tick of the file system's clock, but this test not.
+                    os.utime(store.folder / IDENT, (number, number))
+                    is_acknowledged = True
+                case "expire":
+                    store.remove(IDENT, written_before=float("inf"))
+                    is_acknowledged = False
+                case "restart":
+                    marks = Unacknowledged(store)
+                    may_be_under_way = False
+                case "delete":
+                    must_stay = IDENT in store and (is_acknowledged or may_be_under_way)
+                    marks.delete(IDENT)
+                    assert (IDENT in store) is must_stay
+                case "tidy":
+                    marks.remove_outdated()
+                    assert len(list(Path(folder).glob(f"{UNACKNOWLEDGED_FOLDER}/*"))) == len(marks.among([IDENT]))
+            assert bool(marks.among([IDENT])) is (IDENT in store and not is_acknowledged)
