@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -130,8 +131,22 @@ def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: 
         host.write("/etc/resolv.conf", "")
         host.write("/usr/src/raftcluster/examples/raftcluster.service", unit_file.FILE.read_text())
         host.said("sh", "-ec", commands, timeout=240)
-        host.said(COMMAND, "init", "--name", "mail", "--node", "mx1.test")
+        roster = (Path(__file__).parents[2] / "docs/cluster/roster.md").read_text()
+        (installation,) = re.findall(r"(?m)^ +(install .*secret)$", roster)
+        host.said("sh", "-ec", f"cd /root; head -c 32 /dev/urandom | base64 >raftcluster.secret; {installation}")
+        secret = installation.split()[-1]
+        host.write(OPTIONS, f"RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE={secret}\n")
         host.said("systemctl", "start", "raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
         assert host.said("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
         assert "raftcluster_" in host.said("nft", "list", "tables")
+
+        # A service that cannot read its secret logs the command that lets it.
+        host.said("chgrp", "root", secret)
+        assert host.run("systemctl", "restart", "raftcluster").returncode != 0
+        remedy = f"chgrp raftcluster {secret} && chmod 640 {secret}"
+        journal = ["journalctl", "--merge", "-o", "cat"]  # The host has got its machine id after the journal began.
+        eventually(lambda: "cannot be read" in host.said(*journal), what="the service has logged its error")
+        assert f"`{remedy}`" in host.said(*journal)
+        host.said("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
+        eventually(lambda: host.run(COMMAND, "health").returncode == 0)

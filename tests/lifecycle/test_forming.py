@@ -5,9 +5,12 @@ from __future__ import annotations
 import http.client
 import json
 import logging
+import os
+import re
 import shutil
 import socket
 import ssl
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -581,6 +584,28 @@ def test_secrets_as_people_save_them(tmp_path: Path) -> None:
         with pytest.raises(Refusal, match="cannot be read") as raised:
             Roster.read("mail", "mx1", unreadable)
         assert SECRET not in str(raised.value)
+
+
+@pytest.mark.parametrize(("closed", "remedy"), [("file", r"`chgrp \S+ \S+ && chmod 640 "), ("folder", "file in /etc")])
+def test_a_secret_that_the_node_may_not_read_has_a_remedy(closed: str, remedy: str) -> None:
+    user = os.geteuid()
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # Other users cannot reach the folders of pytest.
+        file = Path(folder, "secret")
+        file.write_text(SECRET)
+        file.chmod(0o000 if closed == "file" else 0o644)
+        file.parent.chmod(0o000 if closed == "folder" else 0o755)
+        os.seteuid(user or 65_534)
+        try:
+            with pytest.raises(Refusal, match=f"Permission denied.*{remedy}"):
+                Roster.read("mail", "mx1", file)
+        finally:
+            os.seteuid(user)
+
+
+def test_the_manual_gives_the_secret_to_the_group_of_the_service() -> None:
+    root = Path(__file__).parents[2]
+    groups = re.findall(r"(?m)^Group=(\w+)", (root / "examples/raftcluster.service").read_text())
+    assert re.findall(r"-g (\w+)", (root / "docs/cluster/roster.md").read_text()) == groups
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import grp
 import hmac
 import logging
 import os
 import platform
 import re
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, Self
@@ -229,7 +231,7 @@ def _secret(file: str) -> bytes:
     except OSError as error:
         if re.fullmatch(r"(?!/)[A-Za-z0-9+/=]{32,}", file):
             file = "(its name looks like the secret itself)"
-        remedy = "give it the node's group and mode 640" if isinstance(error, PermissionError) else _NEW_SECRET
+        remedy = _way_to_read(file) if isinstance(error, PermissionError) else _NEW_SECRET
         raise Refusal(
             f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
         ) from None
@@ -244,6 +246,21 @@ def _secret(file: str) -> bytes:
     if is_public:
         log.warning("every user of this host can read the secret %s, which is worth a membership: chmod o-r", file)
     return secret
+
+
+def _way_to_read(file: str) -> str:
+    """Return what lets this process read a file that it is denied."""
+    try:
+        group = grp.getgrgid(os.getegid()).gr_name
+    except KeyError:  # The user of a container often has no entry.
+        group = str(os.getegid())
+    if os.path.exists(file):
+        path = shlex.quote(file)
+        return f"the node runs with the group {group}, so run `chgrp {group} {path} && chmod 640 {path}` as root"
+    return (
+        f"the node cannot enter its folder, and the service sees no home directories: keep the file in /etc, with the "
+        f"group {group} and the mode 640"
+    )
 
 
 def _flaw(secret: bytes) -> str:
