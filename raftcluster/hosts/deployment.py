@@ -20,16 +20,20 @@ from raftcluster.hosts.addresses import canonical
 from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
+from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.installation.artefact import Artefact, build, given_or_built, installed_from, read
+from raftcluster.hosts.installation.clones import find_clones
 from raftcluster.hosts.installation.enrolment import (
     MemberCommand,
     NewCluster,
     enrol,
     explain_two_hosts,
     run_here,
+    statuses_of,
     wait_for_voters,
 )
 from raftcluster.hosts.installation.paths import PREFIX, HostPaths
+from raftcluster.hosts.installation.quarantine_options import quarantine_options, report_quarantine
 from raftcluster.hosts.installation.rollout import Rollout, Work, failed
 from raftcluster.hosts.installation.target import TargetHost
 from raftcluster.hosts.installation.upgrade import roll
@@ -72,7 +76,10 @@ class Way:
     With None, the wheelhouse of the running program is used. If it has none, one is built.
     """
     options: str = ""
-    """The options of `raftcluster serve`. A host that already has options keeps its own."""
+    """The options of `raftcluster serve`. A host that already has options keeps its own.
+
+    A new voter also gets the quarantine of the other voters, if all run one and these options name none.
+    """
     say: Callable[[str, str], None] = lambda host, text: None
     """It is called with the name of a host and a text that says what was done there. Any thread may call it."""
 
@@ -111,8 +118,8 @@ class Pushed:
                 "undone": each.undone,
                 "error": str(each.error) if each.error is not None else None,
                 "artefact": self.artefact.hash if self.artefact is not None and each.error is None else None,
-                "role": members.get(each.name, {}).get("role"),
-                "generation": members.get(each.name, {}).get("generation"),
+                "role": members.get(each.member_name, {}).get("role"),
+                "generation": members.get(each.member_name, {}).get("generation"),
             }
             for each in self.works
         ]
@@ -240,21 +247,41 @@ def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bo
         The outcome of each host. The failure of a step on a host is not raised, but is in `Pushed.error`.
 
     Raises:
-        Refusal: No node is found on one of the hosts, or the wheelhouse cannot be read or built.
+        Refusal: One of the hosts cannot be queried or has no node, or the wheelhouse cannot be read or built.
         RaftclusterError: The hosts cannot be selected, for one of the reasons that `browse` lists.
     """
     with _Session(wanted, way or Way()) as session:
         hosts = session.checked.hosts
-        if empty := [each.name for each in hosts if each.node is None]:
-            raise Refusal(f"there is no node on {', '.join(empty)}", subject=empty[0], remedy="push without --upgrade")
+        _check_nodes(hosts)
         rollout = session.rollout()
-        works = [Work(session.target(each), enter=True) for each in hosts]
+        clones = session.clones(hosts)
+        works = [Work(session.target(each), enter=True, error=clones.get(each.name)) for each in hosts]
         rollout.look(works, upgrade=True)
         if not check:
             rollout.prepare(works, switch=False)
             if failed(works) is None:
                 roll(rollout, works)
         return Pushed(rollout.artefact, tuple(works), left_out=session.checked.left_out)
+
+
+def _check_nodes(hosts: Sequence[CheckedHost]) -> None:
+    """Raise `Refusal` unless each of the hosts was seen to have a node."""
+    if silent := [each for each in hosts if each.facts is None]:
+        raise Refusal(
+            "; ".join(f"{each.name} cannot be queried: {each.failure}" for each in silent),
+            subject=silent[0].name,
+            remedy="nothing was upgraded; run the command again when each host answers",
+        )
+    if hidden := [
+        each.name for each in hosts if each.node is None and each.facts and each.facts.directory == "unknown"
+    ]:
+        raise Refusal(
+            f"this account may not read the data directory on {', '.join(hidden)}",
+            subject=hidden[0],
+            remedy="give --ask-pass, or an account that is root or becomes it by sudo",
+        )
+    if empty := [each.name for each in hosts if each.node is None]:
+        raise Refusal(f"there is no node on {', '.join(empty)}", subject=empty[0], remedy="push without --upgrade")
 
 
 def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
@@ -316,15 +343,22 @@ def _install(
                 remedy="see raftcluster preflight",
             )
         rollout = session.rollout()
-        member = session.member(members) if join else None
+        clones = session.clones(members)
+        originals = [each for each in members if each.name not in clones]
+        member = session.member(originals or members) if join else None
         enter = member is not None or new_cluster is not None
         works = [Work(session.target(each), enter=enter or each.node is not None) for each in (*members, *new)]
+        new_voters = {each.name for each in new} - observing
+        quarantine = session.quarantine(originals) if member is not None and new_voters else ""
         for work in works:
             work.is_observer = work.name in observing
+            work.options = quarantine if work.name in new_voters else ""
+            work.error = clones.get(work.name)
         rollout.look(works)
         found: list[dict[str, Any]] = []
         if not check:
             enrol(rollout, works, {each.name: each.candidate for each in hosts}, member, new_cluster)
+            report_quarantine(rollout, works)
             found = wait_for_voters(rollout, member, works) if enter else []
             if sum(each["role"] in ("leader", "voter") for each in found) == 2:
                 explain_two_hosts(rollout, member, works)
@@ -333,7 +367,7 @@ def _install(
 
 def is_named(candidate: Candidate, hosts: Sequence[str]) -> bool:
     """Return True if one of the `hosts`, as the operator has written them, is a name or an address of `candidate`."""
-    typed = {name for each in named_hosts.hosts(hosts) for name in (each.name, *map(canonical, each.addresses))}
+    typed = {name for each in named_hosts.hosts(hosts) for name in (each.name.lower(), *map(canonical, each.addresses))}
     return not typed.isdisjoint({candidate.name, *candidate.aliases, *candidate.addresses})
 
 
@@ -379,10 +413,10 @@ class _Session:
         accepted = False
         for host in self.checked.hosts:
             if isinstance(host.failure, SshFailed) and host.failure.failure is Failure.KEY_UNKNOWN:
-                port = self._login.port or hostkeys.PORT
-                target = host.candidate.target
-                if keys := self._way.accept(host.name, hostkeys.scan(target, port)):
-                    hostkeys.pin((self._login.known_hosts or hostkeys.KNOWN_HOSTS).expanduser(), target, keys, port)
+                ssh = ssh_to(host.candidate, self._login)
+                if keys := self._way.accept(host.name, ssh.presented_keys()):
+                    route = ssh.route()
+                    hostkeys.pin(route.known_hosts.expanduser(), route.key_name, keys)
                     accepted = True
         return accepted
 
@@ -424,6 +458,24 @@ class _Session:
 
     def member(self, members: Sequence[CheckedHost]) -> MemberCommand | None:
         """This host's node, else the first of the `members`."""
+        return next(iter(self._commands(members).values()), None)
+
+    def clones(self, members: Sequence[CheckedHost]) -> dict[str, Refusal]:
+        """Return an error for each clone among the `members`, by its name, and tell the operator of it."""
+        errors = find_clones(members, self._here, self._commands(members), str(self._way.directory))
+        for name, error in errors.items():
+            self._way.say(name, f"failed: {error}")
+        return errors
+
+    def quarantine(self, members: Sequence[CheckedHost]) -> str:
+        """Return the options that give a new voter the members' quarantine, unless the caller has named one."""
+        if "--quarantine" in self._way.options:
+            return ""
+        return quarantine_options(statuses_of(self._commands(members)).values())
+
+    def _commands(self, members: Sequence[CheckedHost]) -> dict[str, MemberCommand]:
+        """Return the way to the node of each of the `members` by its name, after that to this host's node."""
+        commands: dict[str, MemberCommand] = {}
         if self._here is not None and self._here.node is not None:
-            return partial(run_here, str(self._way.directory))
-        return self.target(members[0]).command if members else None
+            commands["this host"] = partial(run_here, str(self._way.directory))
+        return commands | {each.name: self.target(each).command for each in members}

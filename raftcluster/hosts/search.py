@@ -16,6 +16,7 @@ from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Survey
 from raftcluster.hosts.discovery.host_checks import Checked, check
 from raftcluster.hosts.discovery.provider import Inquiry
+from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.discovery.survey import survey
 from raftcluster.hosts.preflight import checks
 from raftcluster.hosts.preflight.checks import Report
@@ -24,7 +25,7 @@ from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, host_names
 from raftcluster.hosts.remote.hostkeys import PORT as SSH_PORT
 from raftcluster.hosts.remote.passwords import Sudo
 from raftcluster.hosts.remote.shell import LocalShell, Shell
-from raftcluster.hosts.remote.ssh import Login, Ssh
+from raftcluster.hosts.remote.ssh import Login
 from raftcluster.internal.arguments import to_names
 from raftcluster.internal.host import PRODUCT
 
@@ -178,7 +179,7 @@ def look_at(
         sightings += named_hosts.hosts_in_file(text, name)
     inquiry = Inquiry(domains=tuple(to_names(search.domains)), nameservers=tuple(to_names(search.nameservers)))
     only = (to_names(search.providers) or None) if search.autodetect else ()
-    found = survey(inquiry, only=only, typed=sightings, port=search.port, ssh_port=login.port or SSH_PORT)
+    found = survey(inquiry, only=only, typed=sightings, port=search.port, login=login)
     usable = [each for each in found.candidates if each.wanted or (include_members and each.here)]
     hosts = usable if search.agree(found) else []
     here = None
@@ -204,7 +205,7 @@ def look_at(
 
 def shell_of(candidate: Candidate, login: Login, password: str = "") -> Shell:
     """The shell of a host, through SSH unless it is this host; as root if there is a `password` for sudo."""
-    shell = LocalShell() if candidate.here else Ssh(candidate.target, replace(login, user=candidate.user or login.user))
+    shell = LocalShell() if candidate.here else ssh_to(candidate, login)
     return Sudo(shell, password) if password else shell
 
 

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
+from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.internal.version import VERSION
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, Site, bare, changed, traces
@@ -24,6 +26,20 @@ POLICY_PORT = 10023
 DELAY_SECONDS = 3
 PER_SECOND = 60.0
 FILES_OF_A_JOINER = 5
+SSH_CONFIG = f"""
+Host First
+    HostName 10.77.0.1
+Host mx2.test
+    Port 2222
+Host behind
+    HostName mx3.test
+    HostKeyAlias the-third
+    ProxyJump jump
+Host jump
+    HostName mx1.test
+    IdentityFile {KEYS}/id
+    UserKnownHostsFile /root/jump_hosts
+"""
 
 
 def keyed(artefact: Path, *words: str) -> list[str]:
@@ -94,6 +110,40 @@ def test_a_voter_and_an_observer_are_set_up_and_upgraded(tmp_path: Path, artefac
         code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
         assert code == 0, (told, said)
         assert [line.split()[0] for line in said.splitlines() if line.endswith("  verify")] == ["mx1.test", "mx2.test"]
+
+
+@pytest.mark.timeout(900)
+def test_hosts_of_ssh_config_a_clone_and_a_new_voter(tmp_path: Path, artefact: Path) -> None:
+    with bare(tmp_path, 3, 0) as site:
+        first, second, third = site.machines
+        second.start("other-sshd", ["/usr/sbin/sshd", "-D", "-e", "-f", "/etc/ssh/test_sshd_config", "-p", "2222"])
+        eventually(lambda: second.listens(2222))
+        site.admin.write("/root/.ssh/config", SSH_CONFIG)
+        site.admin.write("/root/jump_hosts", f"mx1.test {site.keys['mx1.test']}\n")
+        keys = [HostKey(*key.split()).fingerprint for key in site.keys.values()]
+        asked = keyed(artefact, *(f"--accept-host-key={key}" for key in keys))
+        first.write(OPTIONS, "RAFTCLUSTER_OPTIONS='--quarantine 127.0.0.1:9779 --quarantine-size 1G'\n")
+
+        code, told, said = site.command("setup", *asked, "--name", "mail", "--lab", "First")
+        assert code == 0, (told, said)
+        code, told, said = site.command("setup", *asked, "First", "mx2.test")
+        assert code == 0, (told, said)
+        addresses = {each["name"]: each["address"] for each in told["members"]}
+        assert addresses == {"first": "10.77.0.1:9777", "mx2.test": "mx2.test:9777"}
+        assert "mx2.test  runs the quarantine" in said
+        assert json.loads(second.said(f"{PREFIX}/bin/raftcluster", "status", "--json"))["quarantine"]["limit"] == 2**30
+
+        third.write(f"{DIRECTORY}/node.json", second.said("cat", f"{DIRECTORY}/node.json"))
+        for others in (["First", "mx2.test"], ["First"]):
+            code, told, said = site.command("setup", *asked, "behind", *others)
+            assert code == 17, (told, said)
+            (error,) = filter(None, (each["error"] for each in told["hosts"]))
+            assert error.startswith("behind is a clone: it has the data and the identity of the member mx2.test")
+        third.said("rm", "-r", DIRECTORY)
+        code, told, said = site.command("setup", *asked, "behind", "First", "mx2.test")
+        assert code == 0, (told, said)
+        pinned = {line.split()[0] for line in site.admin.said("cat", f"{KEYS}/known_hosts").splitlines()}
+        assert pinned == {"10.77.0.1", "[mx2.test]:2222", "the-third"}
 
 
 def members(site: Site) -> list[dict[str, Any]]:

@@ -15,7 +15,7 @@ from raftcluster.hosts.discovery.host_checks import Checked, check
 from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine
 from raftcluster.hosts.preflight.connectivity import PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
-from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed, remedy
+from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
 from raftcluster.internal import limits
 from tests.support.helpers import free_ports
 from tests.support.shells import Scripted
@@ -64,7 +64,7 @@ def row(report: Report, wanted: Check, host: str = "mx1") -> CheckResult:
 
 
 def lost(failure: Failure) -> SshFailed:
-    text = remedy(failure, "mx1", Login("admin"))
+    text = Ssh("mx1", Login("admin")).remedy(failure)
     return SshFailed(f"ssh to mx1: {failure}", failure, subject="mx1", remedy=text)
 
 
@@ -130,7 +130,7 @@ def test_every_failed_check_has_a_remedy(wanted: Check, values: dict[str, str], 
         (Failure.UNRESOLVED, Check.RESOLVES, "/etc/hosts"),
         (Failure.UNREACHABLE, Check.SSH, "systemctl enable --now ssh"),
         (Failure.KEY_UNKNOWN, Check.SSH, "ssh-keyscan -t ed25519 mx1 >>"),
-        (Failure.KEY_CHANGED, Check.SSH, "ssh-keygen -f ~/.ssh/known_hosts -R mx1"),
+        (Failure.KEY_CHANGED, Check.SSH, "/.ssh/known_hosts -R mx1"),
         (Failure.ACCOUNT, Check.ACCOUNT, "ssh-copy-id admin@mx1"),
     ],
 )

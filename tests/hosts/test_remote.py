@@ -21,7 +21,7 @@ from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
 from raftcluster.hosts.remote.facts import SCRIPT, Python, enrolled_realm, parse, query, realm_of
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
-from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, failure_of, remedy
+from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, failure_of
 from tests.support.helpers import free_ports
 from tests.support.shells import Scripted
 
@@ -61,7 +61,7 @@ def test_errors_of_ssh_are_classified(said: str, failure: Failure | None) -> Non
 
 @pytest.mark.parametrize("failure", list(Failure))
 def test_every_ssh_failure_has_a_remedy(failure: Failure) -> None:
-    text = remedy(failure, "mx2", Login("admin", 2222, known_hosts=Path("/etc/known")))
+    text = Ssh("mx2", Login("admin", 2222, known_hosts=Path("/etc/known"))).remedy(failure)
     assert "mx2" in text
     assert ("2222" in text) == (failure is not Failure.UNRESOLVED)
 
@@ -94,7 +94,7 @@ def test_fingerprints_and_known_hosts_lines_equal_those_of_ssh(tmp_path: Path) -
     assert key.fingerprint in said
     known = tmp_path / "state" / "known_hosts"
     hostkeys.pin(known, "mx2", [key])
-    hostkeys.pin(known, "mx3", [key], 2222)
+    hostkeys.pin(known, hostkeys.known_as("mx3", 2222), [key])
     for name in ("mx2", "[mx3]:2222"):
         found = subprocess.run(["ssh-keygen", "-F", name, "-f", str(known)], capture_output=True, text=True)
         assert found.returncode == 0 and key.key in found.stdout

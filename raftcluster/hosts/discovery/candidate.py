@@ -68,7 +68,7 @@ class Candidate:
     Those that the sources give come first. Those of its names follow, IPv4 before IPv6.
     """
     target: str = ""
-    """The name or address to which ssh connects."""
+    """The name or address at which the other hosts reach this one. ssh gets it too, unless there is an `ssh_name`."""
     port: int = PORT
     """The cluster's port on this host."""
     state: State = State.LISTED
@@ -87,6 +87,8 @@ class Candidate:
     """The result of connecting to the host's SSH port."""
     cluster: Reach = Reach.UNTRIED
     """The result of connecting to the cluster's port. `OPEN` means that something listens there, such as a node."""
+    ssh_name: str = ""
+    """The name under which ssh_config has a `HostName`, a `Port` or the like for this host, if it has any."""
 
     @property
     def wanted(self) -> bool:

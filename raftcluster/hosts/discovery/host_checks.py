@@ -142,7 +142,8 @@ def _unresolved(names: Sequence[str]) -> BadHost:
     return BadHost(
         f"no address is known for {', '.join(names)}",
         subject=", ".join(names),
-        remedy="give its address, or enter the name in DNS or /etc/hosts",
+        remedy="give its address, or enter the name in DNS or /etc/hosts, or give it a HostName in ssh_config at which "
+        "the other hosts reach it too",
     )
 
 

@@ -48,7 +48,7 @@ def host(text: str, origin: str = "command line") -> Sighting:
         raise invalid("'0' is no port")
     if is_address(name):
         return Sighting(NAME, origin, addresses=(name,), port=port, user=user)
-    name = name.lower().removesuffix(".")
+    name = name.removesuffix(".")  # The case is kept, because it matters to the aliases of ssh_config.
     if not is_host(name):
         raise invalid("it is neither a host name nor an address")
     if name.replace(".", "").isdigit():

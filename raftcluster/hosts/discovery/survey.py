@@ -15,7 +15,9 @@ from raftcluster.hosts.discovery import provider
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Found, Reach, Sighting, Survey
 from raftcluster.hosts.discovery.merge import NameLookup, candidates
 from raftcluster.hosts.discovery.provider import Inquiry
+from raftcluster.hosts.discovery.ssh_config import configured
 from raftcluster.hosts.remote import hostkeys
+from raftcluster.hosts.remote.ssh import Login
 from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.transport import sockets
 
@@ -34,20 +36,30 @@ def survey(
     port: int = PORT,
     ssh_port: int = hostkeys.PORT,
     tried: bool = True,
+    login: Login | None = None,
 ) -> Survey:
     """Query the providers in `only`, or all installed ones if it is None. The sightings in `typed` come first.
 
     With `tried`, this connects to the SSH port and the cluster's port of each host, and sends nothing. The error of a
     provider in `only` is raised as a `RaftclusterError`, while that of any other becomes a remark. Any thread may call
     this. It can take some seconds.
+
+    A caller that is going to log in gives its `login`. ssh_config then applies, and decides the SSH port of each host.
     """
+    words = [word for each in typed for word in (each.name, *each.addresses) if word]
+
+    def complete(candidate: Candidate) -> Candidate:
+        own_port = ssh_port
+        if login is not None and not candidate.here:
+            candidate, own_port = configured(candidate, words, login, lookup)
+        return _connected(candidate, own_port) if tried else candidate
+
     names = provider.names() if only is None else only
     with ThreadPool(WORKERS, "raftcluster-discovery") as pool:
         answers = dict(zip(names, pool.map(lambda name: _query(name, inquiry, only is not None), names), strict=True))
         sightings = [*typed, *(each for answer in answers.values() for each in answer.sightings)]
-        found = candidates(sightings, _lookup(pool, sightings), port)
-        if tried:
-            found = list(pool.map(lambda each: _connected(each, ssh_port), found))
+        lookup = _lookup(pool, sightings)
+        found = list(pool.map(complete, candidates(sightings, lookup, port)))
     return Survey(tuple(found), {name: answer.remarks for name, answer in answers.items() if answer.remarks})
 
 

@@ -47,6 +47,15 @@ def run_here(directory: str, *words: str) -> Any:
     return json.loads(result.out)
 
 
+def statuses_of(commands: Mapping[str, MemberCommand]) -> dict[str, dict[str, Any]]:
+    """Return the status of those nodes that answer, by the keys of `commands`."""
+    statuses = {}
+    for name, command in commands.items():
+        with suppress(RaftclusterError):
+            statuses[name] = command("status")
+    return statuses
+
+
 def enrol(
     rollout: Rollout,
     works: Sequence[Work],
@@ -83,7 +92,7 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
     member = member or next((each.target.command for each in works if each.status), None)
     if member is None:
         return []
-    names = {each.name for each in works if each.error is None}
+    names = {each.member_name for each in works if each.error is None}
     deadline = CatchUpDeadline(VOTERS_SECONDS, rollout.say)
     while True:
         status = member("status")
@@ -94,7 +103,7 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
             return rows
         statuses = [status]
         for work in works:
-            if work.name in names - voters:
+            if work.member_name in names - voters:
                 with suppress(RaftclusterError):  # Only a host itself knows how far it has installed its copy.
                     statuses.append(work.target.command("status"))
         if deadline.has_passed(statuses):

@@ -87,6 +87,8 @@ class Work:
     """The host shall become a node."""
     is_observer: bool = False
     """If the host joins, it shall never vote."""
+    options: str = ""
+    """The options of `serve` that this host gets beside those of the `Rollout`."""
     done: list[InstallStep] = field(default_factory=list)
     left: list[InstallStep] = field(default_factory=list)
     found: InstalledState = field(default_factory=InstalledState)
@@ -98,6 +100,11 @@ class Work:
     @property
     def name(self) -> str:
         return self.target.name
+
+    @property
+    def member_name(self) -> str:
+        """The name of the host in the cluster. That of an earlier member may differ from the one that was typed."""
+        return str(self.status.get("name", self.name))
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +163,7 @@ class Rollout:
                 case InstallStep.INSTALL:
                     work.target.install(self.artefact)
                 case InstallStep.ARRANGE:
-                    work.target.arrange(self.artefact, self.options)
+                    work.target.arrange(self.artefact, f"{self.options} {work.options}".strip())
                 case InstallStep.SWITCH:
                     work.target.switch(self.artefact.id)
                 case InstallStep.START:

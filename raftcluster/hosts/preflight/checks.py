@@ -18,10 +18,10 @@ from typing import Any, Final
 from raftcluster.errors import ChecksFailed
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
+from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.firewall.foreign_rules import obstacles
 from raftcluster.hosts.firewall.table import is_node_table
 from raftcluster.hosts.preflight.connectivity import WORKERS, PortHost, PortResults, connect_all
-from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.facts import PYTHON, HostFacts
 from raftcluster.hosts.remote.shell import LocalShell, Shell
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
@@ -170,7 +170,7 @@ def _presented_keys(host: CheckedHost, login: Login) -> str:
     failure = host.failure.failure if isinstance(host.failure, SshFailed) else None
     if failure not in (Failure.KEY_UNKNOWN, Failure.KEY_CHANGED):
         return ""
-    found = hostkeys.scan(host.candidate.target, login.port or hostkeys.PORT)
+    found = ssh_to(host.candidate, login).presented_keys()
     return ", ".join(f"{each.kind} {each.fingerprint}" for each in found)
 
 
@@ -332,7 +332,8 @@ def _port_hosts(
         PortHost(name, shell(candidate), python, candidate.port, dict.fromkeys([*names, own], candidate.target))
         for name, candidate, python in able
     ]
-    if able and own not in names:
+    is_among_them = here is not None and any(each.facts and each.facts.identity == here.identity for each in hosts)
+    if able and own not in names and not is_among_them:
         node: Mapping[str, Any] = (here.node if here is not None else None) or {}
         listen = node.get("listen")
         found.append(

@@ -84,9 +84,12 @@ def parse_keys(text: str) -> list[HostKey]:
     return sorted(found, key=lambda each: KINDS.find(each.kind.removeprefix("ssh-").split("-")[0]))
 
 
-def pin(file: Path, host: str, accepted: Iterable[HostKey], port: int = PORT) -> None:
-    """Append accepted keys durably to a known_hosts file, which is created if it is missing. Raises `Refusal`."""
-    lines = "".join(f"{each.line(host, port)}\n" for each in accepted)
+def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
+    """Append accepted keys durably to a known_hosts file, which is created if it is missing. Raises `Refusal`.
+
+    `name` is the one under which ssh looks for the keys.
+    """
+    lines = "".join(f"{each.line(name)}\n" for each in accepted)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with os.fdopen(os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600), "a") as opened:

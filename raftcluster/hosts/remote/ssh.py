@@ -10,15 +10,18 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
+import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from raftcluster.errors import Unavailable
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
-from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, PORT, known_as
+from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, PORT, HostKey, known_as, parse_keys, scan
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
 
 CONNECT_SECONDS: Final = 10
@@ -54,6 +57,15 @@ _PATTERNS: Final = {
 """The first one that matches counts."""
 _JUMP: Final = "UNKNOWN port 65535"
 """ssh's name for the connection through a jump host."""
+_KEY_ALGORITHMS: Final = ("ssh-ed25519", "ecdsa-sha2-nistp???", "rsa-sha2-???")
+"""These are the kinds of keys that `hostkeys.scan` fetches, as ssh's option `HostKeyAlgorithms` names them."""
+_FETCHING_A_KEY: Final = (
+    "StrictHostKeyChecking=accept-new",
+    "GlobalKnownHostsFile=/dev/null",
+    "PreferredAuthentications=none",
+    "ControlPath=none",
+)
+"""With these options, ssh writes a host's key to its known_hosts file, and does not try to log in."""
 
 
 class SshFailed(Unavailable):
@@ -86,8 +98,30 @@ class Login:
 
 
 @dataclass(frozen=True, slots=True)
+class SshRoute:
+    """Where ssh connects for a host, and where it looks for the host's key, with ssh_config applied."""
+
+    host: str
+    port: int
+    known_hosts: Path
+    """The file to which ssh itself would add a key."""
+    key_alias: str = ""
+    has_proxy: bool = False
+    """Whether the connection goes through a jump host or a `ProxyCommand`."""
+
+    @property
+    def key_name(self) -> str:
+        """The name of the host in known_hosts files."""
+        return self.key_alias or known_as(self.host, self.port)
+
+    def is_plain(self, name: str, login: Login) -> bool:
+        """Return whether ssh would take the same way to the host `name` without an ssh_config."""
+        return self == SshRoute(name.lower(), login.port or PORT, self.known_hosts)
+
+
+@dataclass(frozen=True, slots=True)
 class Ssh:
-    """A remote host, by name or address. Each command uses a connection of its own."""
+    """A remote host, by its name, its address or an alias of ssh_config. Each command uses a connection of its own."""
 
     host: str
     login: Login = Login()
@@ -141,12 +175,75 @@ class Ssh:
         envelope = CommandEnvelope(command, secrets.token_hex(16))
         return RunningCommand(self.command_line(), self._environment(), stdin=envelope.line, mark=envelope.mark)
 
+    def route(self) -> SshRoute:
+        """Ask `ssh -G` how it would reach the host. If it cannot say, a login fails and gives the reason."""
+        settings = {}
+        with suppress(RaftclusterError):
+            printed = run(self._command_line_with("-G"), "", SECONDS, self._environment()).out
+            settings = {name: value for name, _, value in (line.partition(" ") for line in printed.splitlines())}
+        # ssh separates the files by blanks, and does not quote a blank within a path.
+        first_file, *_ = re.split(r" (?=[/~])", settings.get("userknownhostsfile", str(KNOWN_HOSTS)))
+        return SshRoute(
+            host=settings.get("hostname", self.host.lower()),
+            port=int(settings.get("port", self.login.port or PORT)),
+            known_hosts=self.login.known_hosts or Path(os.devnull if first_file == "none" else first_file),
+            key_alias=settings.get("hostkeyalias", ""),
+            has_proxy="proxyjump" in settings or "proxycommand" in settings,
+        )
+
+    def presented_keys(self) -> list[HostKey]:
+        """Fetch the keys that the host presents, without logging in. The list is empty if it does not answer."""
+        route = self.route()
+        if not route.has_proxy:
+            return scan(route.host, route.port)
+        # ssh-keyscan cannot pass a proxy. So ssh notes each key in an empty file, and then offers no credentials.
+        lines = ""
+        for algorithms in _KEY_ALGORITHMS:
+            with tempfile.NamedTemporaryFile("r", prefix="raftcluster-keys-") as file, suppress(Unavailable):
+                own = [f"HostKeyAlgorithms={algorithms}", f"UserKnownHostsFile={_quoted(Path(file.name))}"]
+                words = [f"-o{option}" for option in (*_FETCHING_A_KEY, *own)]
+                run(self._command_line_with(*words), "", SECONDS, self._environment())
+                lines += file.read()
+        return parse_keys(lines)
+
+    def remedy(self, failure: Failure) -> str:
+        """Return a command that mends the failure or shows more about it."""
+        login = self.login
+        route = self.route()
+        file = route.known_hosts
+        options = f" -p {route.port}" if route.port != PORT else ""
+        destination = f"{login.user}@{self.host}" if login.user else self.host
+        match failure:
+            case Failure.UNRESOLVED:
+                return f"getent hosts {route.host}; give its address instead, or enter it in DNS or /etc/hosts"
+            case Failure.KEY_UNKNOWN if route.key_alias or route.has_proxy:
+                asking = f"-o StrictHostKeyChecking=ask -o UserKnownHostsFile={file}"
+                return f"ssh{options} {asking} {destination} true, and say yes if the fingerprint is the host's"
+            case Failure.KEY_UNKNOWN:
+                return f"ssh-keyscan{options} -t ed25519 {route.host} >> {file}, once its fingerprint is the host's"
+            case Failure.KEY_CHANGED:
+                name = shlex.quote(route.key_name)
+                return f"ssh-keygen -f {file} -R {name}, once it is clear why its key has changed"
+            case Failure.ACCOUNT:
+                key = f" -i {login.identity}.pub" if login.identity is not None else ""
+                return f"ssh-copy-id{key}{options} {destination}"
+            case Failure.UNREACHABLE:
+                return f"on {self.host}: systemctl enable --now ssh; let TCP port {route.port} through its firewall"
+            case Failure.OTHER:
+                return f"ssh -v{options} {destination} true"
+
+    def _command_line_with(self, *options: str) -> list[str]:
+        """Return the `command_line` with further options. They come first, because ssh takes the first value."""
+        words = self.command_line()
+        start = words.index("ssh") + 1
+        return [*words[:start], *options, *words[start:]]
+
     def _error(self, text: str) -> SshFailed:
         failure = failure_of(text) or Failure.OTHER
         lines = [line for line in text.splitlines() if line.strip()]
         own = [line for line in lines if _JUMP not in line] or lines or ["it ended without a reason"]
         reason = " ".join(next((line for line in reversed(own) if failure_of(line) is failure), own[-1]).split())[:300]
-        advice = remedy(failure, self.host, self.login)
+        advice = self.remedy(failure)
         if _JUMP in text and failure is not Failure.UNREACHABLE:
             failure = Failure.OTHER
             reason = f"at its jump host: {reason}"
@@ -161,28 +258,6 @@ class Ssh:
 def failure_of(text: str) -> Failure | None:
     """Classify the error output of ssh; None if it is not ssh's."""
     return next((failure for pattern, failure in _PATTERNS.items() if re.search(pattern, text)), None)
-
-
-def remedy(failure: Failure, host: str, login: Login) -> str:
-    """A command that mends the failure or shows more about it."""
-    port = login.port or PORT
-    file = login.known_hosts or KNOWN_HOSTS
-    user = f"{login.user}@" if login.user else ""
-    options = f" -p {port}" if port != PORT else ""
-    match failure:
-        case Failure.UNRESOLVED:
-            return f"getent hosts {host}; give its address instead, or enter it in DNS or /etc/hosts"
-        case Failure.KEY_UNKNOWN:
-            return f"ssh-keyscan{options} -t ed25519 {host} >> {file}, once its fingerprint is the host's"
-        case Failure.KEY_CHANGED:
-            return f"ssh-keygen -f {file} -R {known_as(host, port)}, once it is clear why its key has changed"
-        case Failure.ACCOUNT:
-            key = f" -i {login.identity}.pub" if login.identity is not None else ""
-            return f"ssh-copy-id{key}{options} {user}{host}"
-        case Failure.UNREACHABLE:
-            return f"on {host}: systemctl enable --now ssh; let TCP port {port} through its firewall"
-        case Failure.OTHER:
-            return f"ssh -v{options} {user}{host} true"
 
 
 def _quoted(path: Path) -> str:

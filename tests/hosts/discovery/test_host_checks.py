@@ -26,7 +26,7 @@ NODE = {"cluster_id": "c1", "cluster": "mail", "product": "raftcluster/0.1", "re
     ("text", "name", "addresses", "port", "user"),
     [
         ("mx3.example.org", "mx3.example.org", (), None, ""),
-        ("MX3.Example.Org.:9778", "mx3.example.org", (), 9778, ""),
+        ("MX3.Example.Org.:9778", "MX3.Example.Org", (), 9778, ""),
         ("admin@mx3", "mx3", (), None, "admin"),
         ("EXAMPLE\\admin@mx3:9778", "mx3", (), 9778, "EXAMPLE\\admin"),
         ("192.0.2.3:9778", "", ("192.0.2.3",), 9778, ""),

@@ -10,6 +10,7 @@ import pytest
 
 from raftcluster.errors import PushFailed
 from raftcluster.hosts.installation import catch_up_deadline, enrolment, upgrade
+from raftcluster.hosts.installation.rollout import Work
 
 HOUR = 3_600
 Course = Callable[[int], tuple[int, int]]
@@ -34,7 +35,8 @@ class Leader:
         self.said: list[str] = []
         self._course = course
         self._rollout: Any = SimpleNamespace(say=lambda name, text: self.said.append(name))
-        self._works: Any = [SimpleNamespace(name="mx2", error=None, target=SimpleNamespace(command=self._status))]
+        target: Any = SimpleNamespace(name="an-alias-of-mx2", command=self._status)
+        self._works = [Work(target, status={"name": "mx2"})]
         monkeypatch.setattr(catch_up_deadline, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(enrolment, "PAUSE_SECONDS", 0)
         monkeypatch.setattr(upgrade, "PAUSE_SECONDS", 0)

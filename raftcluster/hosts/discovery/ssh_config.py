@@ -1,0 +1,48 @@
+"""Applies the operator's ssh_config to a candidate, so that a host is reached as `ssh HOST` reaches it.
+
+ssh_config says only how to log in. The members go on reaching a host by its name if that resolves, because the
+`HostName` may be on a network for administrators, or be the near end of a tunnel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+
+from raftcluster.hosts.addresses import canonical, is_address, is_host
+from raftcluster.hosts.discovery.candidate import Candidate
+from raftcluster.hosts.discovery.merge import NameLookup
+from raftcluster.hosts.remote.hostkeys import PORT
+from raftcluster.hosts.remote.ssh import Login, Ssh, SshRoute
+
+
+def ssh_to(candidate: Candidate, login: Login) -> Ssh:
+    """Return the ssh that logs in to a candidate."""
+    return Ssh(candidate.ssh_name or candidate.target, replace(login, user=candidate.user or login.user))
+
+
+def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup: NameLookup) -> tuple[Candidate, int]:
+    """Return the candidate with what ssh_config says about it, and the port of its SSH server.
+
+    `typed` has the names and addresses of all hosts as the operator has written them. ssh_config may know a host by
+    one of these, and not by the name that DNS gives it.
+    """
+    known = {candidate.name, *candidate.aliases, *candidate.addresses}
+    own = [word for word in typed if (canonical(word) if is_address(word) else word.lower()) in known]
+    for name in dict.fromkeys([candidate.target, *own]):
+        named = replace(candidate, ssh_name=name)
+        route = ssh_to(named, login).route()
+        if not route.is_plain(name, login):
+            return _with_addresses(named, route, lookup), route.port
+    return candidate, login.port or PORT
+
+
+def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:
+    """Give a candidate whose name does not resolve the addresses of its `HostName`."""
+    if candidate.addresses or not is_host(route.host):
+        return candidate
+    found = [route.host] if is_address(route.host) else sorted(lookup.addresses(route.host), key=lambda one: ":" in one)
+    # A loopback address is the near end of a tunnel, at which no other member could reach the host.
+    addresses = tuple(address for address in map(canonical, found) if not ip_address(address).is_loopback)
+    return replace(candidate, addresses=addresses, target=route.host) if addresses else candidate

@@ -1,0 +1,35 @@
+"""Gives a new voter the quarantine that the members run. Without it, the host would keep no copy of held mail."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from raftcluster.hosts.installation.paths import OPTIONS
+from raftcluster.hosts.installation.rollout import Rollout, Work
+
+_PLAIN_WORDS: Final = re.compile(r"[A-Za-z0-9:.\[\] -]+")
+"""The options are read by a shell on the new host, so they must have no character that it acts on."""
+
+
+def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
+    """Return the options of `serve` for a quarantine like that of these members, or "" unless all voters have one."""
+    quarantines = [status.get("quarantine") for status in statuses if status["role"] != "observer"]
+    if not quarantines or not all(quarantines):
+        return ""
+    largest = max(filter(None, quarantines), key=lambda quarantine: quarantine["limit"])
+    options = f"--quarantine {largest['address']} --release {largest['release']} --quarantine-size {largest['limit']}"
+    return options if _PLAIN_WORDS.fullmatch(options) else ""
+
+
+def report_quarantine(rollout: Rollout, works: Sequence[Work]) -> None:
+    """Say of each host that was to get the members' quarantine whether it runs it."""
+    for work in works:
+        if not work.options or not work.status:
+            continue
+        if work.status.get("quarantine"):
+            rollout.say(work.name, "runs the quarantine, as the other members do")
+        else:
+            remedy = f"add {work.options} to RAFTCLUSTER_OPTIONS in its {OPTIONS}"
+            rollout.say(work.name, f"warning: it lacks the quarantine of the other members ({remedy})")

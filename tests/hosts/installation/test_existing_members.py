@@ -1,0 +1,82 @@
+"""What `setup` and `push` conclude from the hosts that have a node, or that may have one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftcluster.errors import PushFailed, Refusal
+from raftcluster.hosts.deployment import _check_nodes
+from raftcluster.hosts.discovery.candidate import Candidate
+from raftcluster.hosts.discovery.host_checks import CheckedHost
+from raftcluster.hosts.installation.clones import find_clones
+from raftcluster.hosts.installation.enrolment import MemberCommand
+from raftcluster.hosts.installation.quarantine_options import quarantine_options
+from raftcluster.hosts.remote.ssh import Failure, SshFailed
+from tests.hosts.installation.test_plan import FACTS
+
+QUARANTINE = {"address": "127.0.0.1:9779", "release": "[::1]:9780", "limit": 100}
+
+
+def host(number: int, member: int) -> CheckedHost:
+    """Return the host mx<number>, which has the data of the member mx<member>."""
+    node = {"node_id": f"n{member}", "name": f"mx{member}", "advertise": [f"192.0.2.{member}", 9777]}
+    return CheckedHost(Candidate(f"mx{number}", (f"192.0.2.{number}",)), replace(FACTS, boot=str(number), node=node))
+
+
+def running(member: int, *linked: int) -> MemberCommand:
+    rows = [{"id": f"n{number}", "linked": number in (member, *linked)} for number in (1, 2)]
+    return lambda *words: {"id": f"n{member}", "members": rows}
+
+
+def stopped(*words: str) -> Any:
+    raise PushFailed("no node runs")
+
+
+@pytest.mark.parametrize(
+    ("commands", "is_clone"),
+    [
+        pytest.param({"mx1": running(1), "mx2": stopped, "mx3": stopped}, True, id="the original is named too"),
+        pytest.param({"mx1": running(1, 2), "mx3": stopped}, True, id="a member is linked to the original"),
+        pytest.param({"mx1": running(1, 2), "mx3": running(2)}, True, id="the clone runs and is kept out"),
+        pytest.param({"mx1": running(1, 2), "mx3": running(2, 1)}, False, id="the member is behind NAT"),
+        pytest.param({"mx1": running(1), "mx3": stopped}, False, id="the member may have moved"),
+    ],
+)
+def test_a_clone_is_named_if_its_original_is_seen(commands: dict[str, MemberCommand], is_clone: bool) -> None:
+    hosts = [each for each in (host(1, 1), host(2, 2), host(3, 2)) if each.name in commands]
+    errors = find_clones(hosts, None, commands, "/data")
+    assert list(errors) == (["mx3"] if is_clone else [])
+
+
+@pytest.mark.parametrize(
+    ("statuses", "size"),
+    [
+        ([], None),
+        ([{"role": "leader", "quarantine": QUARANTINE}, {"role": "voter"}], None),
+        ([{"role": "leader", "quarantine": QUARANTINE}, {"role": "observer"}], 100),
+        ([{"role": "voter", "quarantine": QUARANTINE | {"limit": limit}} for limit in (100, 300, 200)], 300),
+        ([{"role": "leader", "quarantine": QUARANTINE | {"release": "it's"}}], None),
+    ],
+)
+def test_a_new_voter_gets_the_quarantine_that_all_voters_have(statuses: list[dict[str, Any]], size: int | None) -> None:
+    expected = f"--quarantine 127.0.0.1:9779 --release [::1]:9780 --quarantine-size {size}" if size else ""
+    assert quarantine_options(statuses) == expected
+
+
+@pytest.mark.parametrize(
+    ("changes", "text"),
+    [
+        (
+            {"facts": None, "failure": SshFailed("No route to host", Failure.UNREACHABLE, subject="mx2", remedy="")},
+            "mx2 cannot be queried: No route to host",
+        ),
+        ({"facts": replace(FACTS, node=None, directory="unknown")}, "may not read the data directory on mx2"),
+        ({"facts": replace(FACTS, node=None, directory="")}, "there is no node on mx2"),
+    ],
+)
+def test_an_upgrade_says_that_there_is_no_node_only_if_it_has_seen_that(changes: dict[str, Any], text: str) -> None:
+    with pytest.raises(Refusal, match=text):
+        _check_nodes([host(1, 1), replace(host(2, 2), **changes)])
