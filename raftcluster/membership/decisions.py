@@ -97,6 +97,9 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     if me is None:
         return [StopRemoved()] if local.node_id in view.members else []
     actions = _certificates(view, view.active, me, local) + _report(view, me, local) + _check_links(local)
+    if view.removing == me.node_id and 0 < local.isolated_s < READMISSION_SECONDS:
+        # The others may have closed their links before this node has heard that its removal is committed.
+        actions.append(RequestReadmission())
     if local.leader:
         actions += _lead(view, local)
     return actions

@@ -458,7 +458,11 @@ class Reconciler(Background):
         costs a time-out, so only one observer is asked each time, and last. It helps if all voters were replaced.
         """
         is_waiting = self.refusal is not None and self.refusal.code == "endorsement-needed"
-        if time.monotonic() - self._readmission_at < READMISSION_SECONDS * (WAITING_FACTOR if is_waiting else 1):
+        pause = READMISSION_SECONDS * (WAITING_FACTOR if is_waiting else 1)
+        is_leaving = view.removing == self._host.id
+        if is_leaving:  # It has to learn of its removal before it takes the others' silence for a lost quorum.
+            pause = self._interval_s
+        if time.monotonic() - self._readmission_at < pause:
             return
         refusal = None
         try:
@@ -468,7 +472,7 @@ class Reconciler(Background):
             peers = [peer for peer in known if peer.node_id not in observers]
             if others := [peer for peer in known if peer.node_id in observers]:
                 peers.append(secrets.choice(others))
-            trust = self._readmission.attempt(peers, self._trust.presented)
+            trust = self._readmission.attempt(peers, self._trust.presented, is_leaving=is_leaving)
         except Removed as error:
             log.warning("%s: this node stops", error.message)
             self._on_removed()

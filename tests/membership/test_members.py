@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,6 +13,9 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.calls.protocol import describe, revive
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, StorageRefusal, Unavailable
+from raftcluster.internal import limits
+from raftcluster.membership.reconciler import Reconciler
+from raftcluster.membership.tables import ClusterView
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
@@ -165,6 +169,32 @@ def test_a_dead_member_is_replaced_by_a_host_of_the_same_name(tmp_path: Path) ->
         assert (
             fresh.query("counter", lambda tables, now: tables.get("totals", b"9"), consistency="linearizable") == b"1"
         )
+
+
+def test_a_member_that_misses_the_end_of_its_removal_stops_without_an_alarm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The others close their links before the member has heard of the commit, and no certificates follow for a time."""
+    with cluster_of(tmp_path, 3) as cluster, monkeypatch.context() as patch:
+        leader = cluster.nodes[cluster.leader()]
+        number = (cluster.leader() + 1) % 3
+        gone = cluster.nodes[number]
+        propose = Reconciler._propose
+
+        def propose_without_it(reconciler: Reconciler, command: Any, *reason: Any) -> None:
+            if command[0] == "removed":
+                eventually(lambda: gone.query("cluster", ClusterView.read).removing == gone.id)
+                cluster.partition([number], set(range(3)) - {number})
+            if command[0] != "rotate":
+                propose(reconciler, command, *reason)
+
+        patch.setattr(Reconciler, "_propose", propose_without_it)
+        patch.setattr(limits, "DOWN_SECONDS", 20.0)  # A busy machine must not decide this test.
+        leader.members.remove(gone.name)
+        assert isinstance(eventually(lambda: gone.failure, 30), Removed)
+        cluster.stop(number)
+        events = raftcluster.read_events(cluster.path(number))
+        assert "no-quorum" not in [each["fields"]["code"] for each in events if each["event"] == "alarm-raised"]
 
 
 def test_two_become_one_and_the_last_one_stays(tmp_path: Path) -> None:

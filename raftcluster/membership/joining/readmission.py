@@ -64,8 +64,10 @@ class ReadmissionClient:
         self.other_chains: frozenset[str] = frozenset()
         """When they were last asked, the peers with these ids had an earlier chain, or a forked one. Thread: any."""
 
-    def attempt(self, peers: Iterable[Peer], presented: int) -> StoredTrust | None:
+    def attempt(self, peers: Iterable[Peer], presented: int, *, is_leaving: bool = False) -> StoredTrust | None:
         """Ask the peers in turn. Returns the new trust, already stored, or None when this node has missed nothing.
+
+        `is_leaving` says that this node's own tables have the beginning of its removal, which cannot be cancelled.
 
         Raises `Removed` when that is proven, the last refusal when a peer refuses, `OtherCluster` when another cluster
         answers at a peer's address, `Unavailable` when no peer can be reached.
@@ -79,7 +81,7 @@ class ReadmissionClient:
             if self._is_stopping():
                 break
             try:
-                if (trust := self._ask(peer, known[-1], presented)) is not None:
+                if (trust := self._ask(peer, known[-1], presented, is_leaving)) is not None:
                     return trust
                 self.other_chains -= {peer.node_id}
                 is_current = True  # as far as that peer knows: it may have missed the same generations
@@ -97,12 +99,12 @@ class ReadmissionClient:
             return None
         raise [*errors, *refusals][-1] if errors else Unavailable("no peer is known")
 
-    def _ask(self, peer: Peer, known: ManifestLink, presented: int) -> StoredTrust | None:
+    def _ask(self, peer: Peer, known: ManifestLink, presented: int, is_leaving: bool) -> StoredTrust | None:
         since = known.content().sequence
         links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin())
         links = manifest_chain.after(links, known)
         newest = manifest_chain.verify(links, cluster_id=self._cluster_id)
-        with self._removal_checked(newest):
+        with self._removal_checked(newest, is_leaving):
             # Smaller: the generation that has admitted this node is pending, and peers do not present it yet.
             if newest.generation <= presented:
                 self._check_member(peer.address, self._keystore.roots([newest.generation])[0])
@@ -120,14 +122,17 @@ class ReadmissionClient:
             return self._request_bundle(peer.address, roots[-2], known_part)  # the newest is pending, not presented yet
 
     @contextmanager
-    def _removal_checked(self, newest: Manifest) -> Iterator[None]:
-        """Turn an authenticated peer's refusal of a removed member into `Removed` when the chain confirms it."""
+    def _removal_checked(self, newest: Manifest, is_leaving: bool) -> Iterator[None]:
+        """Turn an authenticated peer's refusal of a removed member into `Removed`, if there is a second witness.
+
+        That is the chain, or the log of a node that `is_leaving`.
+        """
         try:
             yield
         except Rejected as error:
             if error.code != Removed.code:
                 raise
-            if self._node_id in newest.voters:
+            if self._node_id in newest.voters and not is_leaving:
                 raise Unavailable(f"{error.message}, which the chain of manifests does not bear out yet") from error
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 
