@@ -29,6 +29,7 @@ from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.alarms.monitor import AlarmMonitor
 from raftcluster.node.change_feed import ChangeFeed
+from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.receivers import StreamReceiver
 
@@ -318,3 +319,18 @@ def test_a_pause_of_the_machine_is_no_hang(site: Site, monkeypatch: pytest.Monke
     monkeypatch.setattr(AlarmMonitor, "_track", track_after_a_pause)
     with jobs.Job(site.node.supervision.jobs, "it is not done").step():
         site.wait_for_clock(1)
+
+
+def test_failures_without_a_quorum_leave_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.node.alarms.monitor.BEHIND_SECONDS", 0.5)
+    with Cluster(2, mail=False) as cluster:
+        node = cluster[0]
+        job = jobs.Job(node.supervision.jobs, "it is not done")
+        cluster.kill(1)
+        eventually(lambda: node.supervision.jobs._had_outage)
+        for _ in range(jobs.FAILURES):
+            job.note_failure(PlantedError())
+        cluster.start(1)
+        end = node.supervision.jobs.now + 2 * jobs.FAILING_SECONDS
+        eventually(lambda: node.supervision.jobs.now > end)
+        assert node.supervision.troubles() == {}
