@@ -34,7 +34,7 @@ class MailExtensions:
         self.quarantine = QuarantineExtension(holding, self.maillog)
         self.files = FilesExtension(files)
         self.desk = DeskExtension(self.greylist, self.quarantine, self.maillog)
-        self.postfix = PostfixExtension(self.greylist, self.policy, self.quarantine)
+        self.postfix = PostfixExtension(self.greylist, self.policy, self.quarantine, self.files)
 
     def __iter__(self) -> Iterator[Extension]:
         return iter(

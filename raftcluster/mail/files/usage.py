@@ -117,6 +117,28 @@ def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -
     return sorted(findings.values(), key=lambda each: (each.level, each.setting))
 
 
+def check_without_folder(configuration: Configuration) -> list[Finding]:
+    """Find the shared files that Postfix reads although this host's node writes none.
+
+    A folder to which a node has written is known by its table `CHANGED`.
+    """
+    paths = [path for _, value in configuration.settings() for _, _, path in _TABLE.findall(value)]
+    findings = []
+    for folder in sorted({Path(os.path.realpath(path)).parent for path in paths}):
+        if not any(os.path.exists(f"{folder / CHANGED}{ending}") for ending in INDEX_ENDINGS.values()):
+            continue
+        uses = [use for use in find_uses(configuration, folder) if is_name(use.name)]
+        if uses:
+            use = min(uses, key=lambda each: len(each.setting))  # Others may only inherit from this setting.
+            problem = (
+                f"Postfix reads the shared table {folder / use.name}, but the node runs without --files, "
+                "so that table gets no changes."
+            )
+            remedy = f"Give the node --files {folder}, or keep Postfix's tables in another folder."
+            findings.append(Finding("error", "tables", use.setting, problem, remedy))
+    return findings
+
+
 def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
     """Return each place where main.cf or master.cf names a file in `folder`, also through a link to it or its index."""
     real = os.path.realpath(folder)

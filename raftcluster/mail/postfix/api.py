@@ -6,7 +6,7 @@ import os
 from typing import Literal
 
 from raftcluster.errors import Refusal
-from raftcluster.mail.files.usage import check_tables
+from raftcluster.mail.files.usage import check_tables, check_without_folder
 from raftcluster.mail.postconf import Configuration, Finding, read_configuration
 from raftcluster.mail.postfix import (
     greylisting_check,
@@ -103,6 +103,8 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
     if use.files is not None:
         tables = check_tables(configuration, use.files)
         found += [Finding(each.level, each.feature, each.setting, each.problem, each.remedy) for each in tables]
+    elif use.has_no_files:
+        found += check_without_folder(configuration)
     if use.quarantine is not None:
         node = to_endpoint(use.quarantine)
         found += quarantine_check.check(configuration, node, to_endpoint(use.release), use.marked_by)

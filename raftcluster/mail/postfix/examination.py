@@ -14,7 +14,7 @@ from typing import Final, Literal
 from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
-from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, relaying
+from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, relaying, unserved
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
 from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
@@ -50,6 +50,8 @@ class _Examiner:
         self._configuration = configuration
         self._use = use
         self._findings = findings_in(configuration, use)
+        if use.has_no_quarantine and use.quarantine is None:
+            self._findings += unserved.check_quarantine(configuration)
         self._seen: list[str] = []
         self._unjudged: list[str] = []
 

@@ -9,15 +9,18 @@ import logging
 import os
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Refusal
-from raftcluster.extension import Extension
+from raftcluster.extension import Extension, NodeContext
 from raftcluster.internal.background import Background
+from raftcluster.mail.files.content import PREFIX
+from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy.extension import PolicyExtension
-from raftcluster.mail.postconf import Configuration, change_times, read_configuration
+from raftcluster.mail.postconf import Configuration, Finding, change_times, read_configuration
 from raftcluster.mail.postfix.use import PostfixUse
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
@@ -34,18 +37,28 @@ FAILURES: Final = 2
 
 
 class PostfixExtension(Extension):
-    """Watches the Postfix of a node that holds mail or answers policy requests.
+    """Watches the Postfix of a `Service`, and of any node that holds mail.
 
-    The shared files have an alarm of their own, so their findings are left out here.
+    The shared files that the node writes have an alarm of their own, so their findings are left out here.
     """
 
     name = "postfix"
 
-    def __init__(self, greylist: GreylistExtension, policy: PolicyExtension, quarantine: QuarantineExtension) -> None:
+    def __init__(
+        self,
+        greylist: GreylistExtension,
+        policy: PolicyExtension,
+        quarantine: QuarantineExtension,
+        files: FilesExtension,
+    ) -> None:
+        self._files = files
         self._greylist = greylist
         self._policy = policy
         self._quarantine = quarantine
-        self._watcher = Watcher(self._use, self._follow)
+        self._watcher = Watcher(self._use, self._check)
+
+    def open(self, context: NodeContext) -> None:
+        self._node = context.node
 
     def start(self) -> None:
         self._watcher.start()
@@ -54,29 +67,60 @@ class PostfixExtension(Extension):
         self._watcher.close()
 
     def alarms(self) -> Mapping[str, str]:
-        texts = {"postfix": self._watcher.trouble, "postfix-unchecked": self._watcher.failure}
+        texts = {
+            "postfix": self._watcher.trouble,
+            "postfix-unchecked": self._watcher.failure if self._is_used() else "",
+        }
         return {code: text for code, text in texts.items() if text}
 
-    def _follow(self, configuration: Configuration) -> None:
-        self._greylist.greylist.lists.use_delimiters(configuration.value("recipient_delimiter"))
+    def _is_used(self) -> bool:
+        """Return True if the node offers Postfix a policy server or a quarantine."""
+        return self._policy.server is not None or self._quarantine.held_mail is not None
+
+    def _has_started(self) -> bool:
+        """Return True in a `Service` whose policy server, which starts after the extensions, runs or is not wanted."""
+        settings = self._policy.settings
+        return settings is not None and (settings.address is None or self._policy.server is not None)
 
     def _use(self) -> PostfixUse | None:
-        """Return what the node offers now. A `Service` starts its policy server only after the extensions."""
-        if self._policy.server is None and self._quarantine.held_mail is None:
+        """Return what the node offers now, or None if its Postfix is not watched."""
+        if self._node.is_arbiter or not (self._is_used() or self._has_started()):
             return None
-        return PostfixUse.from_status({**self._policy.status(), **self._quarantine.status()})
+        use = PostfixUse.from_status({**self._policy.status(), **self._quarantine.status()})
+        # What this node does not offer may be the job of another cluster's node on the same host.
+        return replace(
+            use,
+            has_no_files=not self._files.status() and bool(self._node.config.keys(PREFIX)),
+            has_no_quarantine=use.has_no_quarantine and self._is_used(),
+        )
+
+    def _check(self, configuration: Configuration, use: PostfixUse) -> list[Finding]:
+        """Return the findings, and follow the settings that the greylist depends on. The watcher calls this."""
+        # A node on a host without Postfix needs none of the rules.
+        from raftcluster.mail.postfix import api, unserved
+
+        if self._is_used():
+            self._greylist.greylist.lists.use_delimiters(configuration.value("recipient_delimiter"))
+        findings = api.findings_in(configuration, use)
+        if use.quarantine is None:
+            findings += unserved.check_quarantine(configuration)
+        if self._has_started():
+            findings += unserved.check_policy(configuration, use.policy)
+        return api.in_order(findings)
 
 
 class Watcher(Background):
     """Checks Postfix on a thread of its own, whenever the configuration has changed."""
 
-    def __init__(self, use: Callable[[], PostfixUse | None], on_read: Callable[[Configuration], None]) -> None:
-        super().__init__("postfix", first_pause=LOOK_SECONDS)
+    def __init__(
+        self, use: Callable[[], PostfixUse | None], find: Callable[[Configuration, PostfixUse], list[Finding]]
+    ) -> None:
+        super().__init__("postfix", first_pause=LOOK_SECONDS, postpone_seconds=LOOK_SECONDS)
         self._checked: object = None
         """The node's use of Postfix and the stamps of the files, as they were at the last check."""
         self._next_check = 0.0
         self._use = use
-        self._on_read = on_read
+        self._find = find
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
         """What the last check that could run has found; it is empty if all was well. Any thread may read it."""
@@ -111,15 +155,12 @@ class Watcher(Background):
             )
 
     def _check(self, use: PostfixUse) -> str:
-        from raftcluster.mail.postfix.api import findings_in  # A node that Postfix cannot use needs none of the rules.
-
         configuration = read_configuration()
         if configuration is None:
             return ""
         self._directory = configuration.directory
-        self._on_read(configuration)
-        errors = [each for each in findings_in(configuration, use) if each.level == "error"]
+        errors = [each for each in self._find(configuration, use) if each.level == "error"]
         if not errors:
             return ""
         more = f" (and {len(errors) - 1} more)" if errors[1:] else ""
-        return f"{errors[0].setting}{more}: {errors[0].problem} `raftcluster postfix check` names the remedy."
+        return f"{errors[0].setting}{more}: {errors[0].problem} {errors[0].remedy}"

@@ -59,9 +59,15 @@ def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
     """Yield the rules that lead to the quarantine of a node that has none."""
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
-            problem = f"Marked mail goes to {USUAL_NODE}, where the node runs no quarantine, so it waits and bounces."
-            remedy = f"Start the node with --quarantine {USUAL_NODE}, or take the FILTER rule out."
-            yield _finding("error", rule.setting, problem, remedy)
+            yield no_quarantine_at(USUAL_NODE, rule)
+
+
+def no_quarantine_at(target: Endpoint, rule: Rule) -> Finding:
+    """Return the finding about a rule that leads to an address at which the node runs no quarantine."""
+    problem = f"Marked mail goes to {target}, where the node runs no quarantine, so it waits and bounces."
+    return _finding(
+        "error", rule.setting, problem, f"Start the node with --quarantine {target}, or take the FILTER rule out."
+    )
 
 
 def _shared_port(configuration: Configuration, release: Endpoint, other: Path, *, has_rules: bool) -> Finding:

@@ -41,6 +41,8 @@ class PostfixUse:
     """Who marks mail for the quarantine. By default that is derived from the site's milters and content filter."""
     has_no_quarantine: bool = False
     """True if the node is known to run none, so that a rule which leads to it is a finding."""
+    has_no_files: bool = False
+    """True if the node is known to write no shared tables, so that one which Postfix reads is a finding."""
 
     def __post_init__(self) -> None:
         policy = None if (self.policy or "").startswith("unix:") else self.policy
@@ -62,6 +64,7 @@ class PostfixUse:
             release=quarantine.get("release", RELEASE),
             files=status.get("files", {}).get("folder"),
             has_no_quarantine=not quarantine,
+            has_no_files="files" not in status,
         )
 
 
