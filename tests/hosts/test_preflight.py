@@ -11,9 +11,10 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from raftcluster.hosts.discovery.candidate import Candidate, Reach
-from raftcluster.hosts.discovery.host_checks import Checked, check
+from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost, check
 from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine
 from raftcluster.hosts.preflight.connectivity import PortHost, PortResults, connect_all
+from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
 from raftcluster.internal import limits
@@ -66,6 +67,14 @@ def row(report: Report, wanted: Check, host: str = "mx1") -> CheckResult:
 def lost(failure: Failure) -> SshFailed:
     text = Ssh("mx1", Login("admin")).remedy(failure)
     return SshFailed(f"ssh to mx1: {failure}", failure, subject="mx1", remedy=text)
+
+
+def test_a_host_that_is_this_one_under_another_name_does_not_take_its_own_port() -> None:
+    here = query(LocalShell(), "/d")
+    candidate = Candidate("alias", ("127.0.0.1",), "127.0.0.1", *free_ports(1))
+    checked = Checked((CheckedHost(candidate, here),), "standalone")
+    report = examine(checked, lambda each: LocalShell(), here, login=Login(), directory="/d", port=candidate.port)
+    assert row(report, Check.INWARD, "alias").said == "there is no other host"
 
 
 def test_a_suitable_host_passes_every_check() -> None:

@@ -364,7 +364,7 @@ def _port_findings(
     port = host.candidate.port
     inward = {caller: reach for (caller, other), reach in ports.reached.items() if other == name}
     outward = {other: reach for (caller, other), reach in ports.reached.items() if caller == name}
-    if not inward and not outward:
+    if not inward and not outward and not _any_python(host.facts):
         untried = _unknown() if host.facts is None else _unknown("not tried: it needs Python")
         return untried, untried
     if error := ports.errors.get(name):
