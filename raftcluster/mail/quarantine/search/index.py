@@ -38,7 +38,7 @@ from raftcluster.mail.quarantine.search.reading import (
     STATE_ROWS,
     MessageState,
     OpenMessage,
-    Step,
+    SearchStep,
     read_beginning,
     read_heading,
     read_records,
@@ -124,7 +124,7 @@ class SearchIndex(Background):
         finally:
             self._changing.release()
 
-    def step(self, terms: Terms, stop: bytes) -> Step | None:
+    def step(self, terms: Terms, stop: bytes) -> SearchStep | None:
         """Return the next messages before `stop` that may fit a search, or None after a fault.
 
         The result leaves nothing out only if `catch_up` has just returned True.
@@ -134,7 +134,7 @@ class SearchIndex(Background):
             with self._dropping_on_fault(file):
                 start = file.id_before(stop, _STEP_ENTRIES)
                 ids = file.fitting(terms, start, stop, _STEP_IDS)
-                return Step(ids, ids[-1] if len(ids) == _STEP_IDS else start)
+                return SearchStep(ids, ids[-1] if len(ids) == _STEP_IDS else start)
         return None
 
     def unfitting(self, terms: Terms, start: bytes, stop: bytes) -> set[bytes]:

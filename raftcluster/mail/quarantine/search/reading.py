@@ -53,7 +53,7 @@ class MessageState(NamedTuple):
         return cls(*codec.unpack(row))
 
 
-class Step(NamedTuple):
+class SearchStep(NamedTuple):
     """The messages in a range of ids that may fit a search."""
 
     ids: list[bytes]

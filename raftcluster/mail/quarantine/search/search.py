@@ -23,7 +23,7 @@ from raftcluster.mail.quarantine.search.reading import (
     Heading,
     MessageState,
     OpenMessage,
-    Step,
+    SearchStep,
     has_whole_header,
     is_kept_by_node,
     read_beginning,
@@ -125,13 +125,13 @@ class Search:
             stop = step.start
             yield stop
 
-    def _walk(self, stop: bytes) -> Step:
+    def _walk(self, stop: bytes) -> SearchStep:
         """Go through the next ids themselves, and leave out those that are known not to fit."""
         rows = read_states(self._host, b"", stop)
         start = rows[-1][0] if len(rows) == STATE_ROWS else b""
         ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
         unfitting = self._index.unfitting(self._terms, ids[-1], ids[0] + b"\0") if self._index and ids else set()
-        return Step([ident for ident in ids if ident not in unfitting], start)
+        return SearchStep([ident for ident in ids if ident not in unfitting], start)
 
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
