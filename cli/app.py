@@ -19,6 +19,7 @@ import click
 from raftcluster.cli.app_module import import_app_module, is_path
 from raftcluster.cli.common import VariableOption, data_directory, progress
 from raftcluster.errors import Rejected
+from raftcluster.internal.launcher import Launcher
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
 
@@ -63,9 +64,9 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
     return {key: value for key, value in arguments.items() if key in (keys or KEYS)}
 
 
-def serve_command(app: str | None) -> str:
-    """Return the command line that starts the node in the current data directory."""
-    return f"raftcluster -C {data_directory()} serve{as_typed(app)}"
+def how_to_start(app: str | None) -> str:
+    """Return the words that say how to start the node in the current data directory."""
+    return Launcher.find(data_directory(), app=app or "").how_to("start")
 
 
 def as_typed(app: str | None) -> str:

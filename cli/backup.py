@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.app import app_option, as_typed, load_app, serve_command
+from raftcluster.cli.app import app_option, as_typed, how_to_start, load_app
 from raftcluster.cli.cluster import node_options
 from raftcluster.cli.common import (
     Command,
@@ -212,7 +212,7 @@ def _show_summary(found: dict[str, Any]) -> None:
 def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, today: str | None, reason: str) -> None:
     """Create a cluster with the state in the backup FILE.
 
-    FILE may be - for standard input. This host becomes the only member. Start its node with `raftcluster serve`. The
+    FILE may be - for standard input. This host becomes the only member. The output says how to start it. The
     cluster has a new id and new certificates, so the other hosts have to join it.
 
     Without --node, the node takes the name of the member in the backup that matches this host's name or address. If no
@@ -245,7 +245,7 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
         progress("the held messages are restored: serve with --quarantine, and the other hosts fetch them from here")
     text = (
         f"created cluster {done.cluster} ({done.cluster_id}) in {data_directory()} from log entry "
-        f"{done.backup.index} of the backup; start it with: {serve_command(app)}"
+        f"{done.backup.index} of the backup; {how_to_start(app)}"
     )
     output.result(asdict(done), text)
 
@@ -285,7 +285,7 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     )
     begun = (
         f"{done.node} is the only node of the new cluster {done.cluster} ({done.cluster_id}, certificate generation "
-        f"{done.generation}); start it with: {serve_command(app)}"
+        f"{done.generation}); {how_to_start(app)}"
     )
     rejoin = f"raftcluster rejoin --invited ADDRESS{as_typed(app)}"
     others = []

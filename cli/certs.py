@@ -141,5 +141,5 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 @certs.command("import")
 @folder_argument
 def import_(folder: Path) -> None:
-    """Join by files, step 3: on the new host, read DIR. Then start the node with `raftcluster serve`."""
+    """Join by files, step 3: on the new host, read DIR. The output says how to start the node."""
     show_joined(raftcluster.import_bundle(data_directory(), folder))

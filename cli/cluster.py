@@ -13,9 +13,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.app import app_option, load_app, serve_command
+from raftcluster.cli.app import app_option, how_to_start, load_app
 from raftcluster.cli.common import (
-    ERROR_KEYS,
     Address,
     Command,
     F,
@@ -30,10 +29,15 @@ from raftcluster.cli.common import (
     reason_option,
     until_interrupted,
 )
-from raftcluster.cli.status_screen import listed_members, observers_line, step_lines, watch_screen
+from raftcluster.cli.no_answer import explained_step, explaining_errors
+from raftcluster.cli.status_screen import listed_members, observers_line, watch_screen
+from raftcluster.cli.step_lines import step_lines
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name
-from raftcluster.status import CopyRow, MemberRow, NodeStatus
+from raftcluster.status import CopyRow, MemberRow, NextStep, NodeStatus
+
+_ANSWER_MARGIN = 1.5
 
 realm_option = click.option(
     "--realm",
@@ -87,7 +91,7 @@ def node_options(command: F) -> F:
 
 def show_joined(joined: Any, app: str | None = None) -> None:
     """Print the result of a join."""
-    output.change(asdict(joined), f"joined {joined.cluster}; start this node with: {serve_command(app)}")
+    output.change(asdict(joined), f"joined {joined.cluster}; {how_to_start(app)}")
 
 
 def _reports_existing(name: str, cluster: str | None = None, mail: bool | None = None) -> bool:
@@ -119,7 +123,7 @@ def init(
     reason: str,
     if_needed: bool,
 ) -> None:
-    """Create a cluster with this host as its only node. Start it with `raftcluster serve`."""
+    """Create a cluster with this host as its only node. The output says how to start it."""
     if if_needed and _reports_existing(new["node"], name, mail=not no_mail):
         return
     cluster_id = raftcluster.init(
@@ -137,7 +141,7 @@ def init(
     kind = " without mail" if no_mail else ""
     output.change(
         {"cluster": name, "cluster_id": cluster_id, "node": new["node"]},
-        f"created cluster {name}{kind} in {data_directory()}; start it with: {serve_command(app)}",
+        f"created cluster {name}{kind} in {data_directory()}; {how_to_start(app)}",
     )
 
 
@@ -154,7 +158,7 @@ def init(
 @reason_option
 @if_needed_option
 def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) -> None:
-    """Join a cluster through its member at ADDRESS (HOST:PORT). Afterwards, start the node with `raftcluster serve`.
+    """Join a cluster through its member at ADDRESS (HOST:PORT). The output says how to start the node.
 
     The command reads the token of `raftcluster invite` from standard input, or prompts for it at a terminal. With
     --if-needed, it reads no token and does nothing if the data directory already holds a node.
@@ -193,8 +197,7 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
     )
     output.result(
         asdict(done),
-        f"{done.node} has rejoined {done.cluster}; start it with: {serve_command(app)}\n"
-        f"its old data is in {done.former_data}",
+        f"{done.node} has rejoined {done.cluster}; {how_to_start(app)}\nits old data is in {done.former_data}",
     )
 
 
@@ -203,20 +206,24 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
 def status(watch: bool) -> None:
     """Show this node, the leader and the state of each member. Works without a quorum.
 
-    If something is wrong, the output begins with the cause, and with the one command to type next and its host.
+    If something is wrong, the output begins with the cause and with numbered alternatives. Take the first one whose
+    conditions hold. If no node answers, the output says whether it is stopped, cannot start, or hangs.
     """
-    if watch and sys.stdout.isatty() and not output.is_json():
-        watch_screen()
-        return
-    if watch:
-        until_interrupted()
+    # The node has the deadline of a call to say that it is held up, and its answer needs some time to arrive.
+    client = control(limits.CALL_SECONDS + _ANSWER_MARGIN)
     try:
-        for found in control().watch_status() if watch else [control().status()]:
+        with explaining_errors():
+            found = client.status()
+        if not watch:
             output.result(found, _show_status)
+        elif sys.stdout.isatty() and not output.is_json():
+            watch_screen(client, found)
+        else:
+            _print_statuses()
     except RaftclusterError as error:
-        from raftcluster.lifecycle.stopped_host import explain  # It loads parts of a node, which takes time.
-
-        click.get_current_context().meta[ERROR_KEYS] = {"next_step": explain(data_directory(), error)}
+        if not output.is_json():
+            _show_step(explained_step())
+            error.remedy = ""  # The step has said it.
         raise
 
 
@@ -237,13 +244,14 @@ def transfer(node: str | None, reason: str) -> None:
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     """The alarms of all members, and those of this node that are too new to be among them.
 
-    While the next step has a command, the alarms have no remedies of their own, which would compete with it.
+    While the next step is about another cause, the alarms have no remedies of their own, which would compete with it.
     """
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}
     new = {code: text for code, text in status["alarms"].items() if code not in codes}
     step = status.get("next_step")
-    return {each.title: each.text if step and step["command"] else str(each) for each in alarms} | new
+    has_competitor = step is not None and (bool(step["command"]) or step.get("code") not in (None, *codes))
+    return {each.title: each.text if has_competitor else str(each) for each in alarms} | new
 
 
 def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:
@@ -267,10 +275,27 @@ def _copy_text(row: CopyRow) -> str:
     return f"{row['step']} the tables {direction} {row['member']}: {row['bytes'] / 1e6:,.1f}{total} MB{left}"
 
 
+def _print_statuses() -> None:
+    """Print the status every second, until Ctrl-C or an error."""
+    until_interrupted()
+    statuses = iter(control().watch_status())
+    while True:
+        with explaining_errors():
+            found = next(statuses, None)
+        if found is None:
+            return
+        output.result(found, _show_status)
+
+
+def _show_step(step: NextStep) -> None:
+    for line in step_lines(step):
+        click.echo(output.text(line))
+
+
 def _show_status(status: NodeStatus) -> None:
     """Print names instead of ids, and omit what only a bug report needs."""
-    for line in step_lines(status):
-        click.echo(output.text(line))
+    if step := status.get("next_step"):
+        _show_step(step)
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     facts = {
         "node": f"{status['name']} ({status['id']})",

@@ -7,6 +7,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, Duration, control
+from raftcluster.cli.no_answer import explaining_errors
 from raftcluster.errors import RaftclusterError
 
 
@@ -36,7 +37,9 @@ def health(ctx: click.Context, timeout: float) -> None:
     (critical, also if the node does not answer) or 3 (unknown: this user may not ask it).
     """
     try:
-        found = raftcluster.NodeHealth.from_status(control(timeout).status())
+        with explaining_errors(timeout):
+            status = control(timeout).status()
+        found = raftcluster.NodeHealth.from_status(status)
     except RaftclusterError as error:
         found = raftcluster.NodeHealth.from_error(error)
     alarms = [each.to_value() for each in found.alarms]

@@ -129,7 +129,7 @@ def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:
         return control().status()
     except NotRunning as error:
         if all(given[name] in (None, "", "none") for name in _FEATURES):
-            error.remedy = "start `raftcluster serve`, or name the features with --policy, --quarantine or --files"
+            error.remedy = f"name the features with --policy, --quarantine or --files, or {error.remedy}"
             raise
         return None
 

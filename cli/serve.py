@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -16,6 +18,7 @@ from raftcluster.assembly import defaults
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import LogWriter
+from raftcluster.errors import Rejected
 from raftcluster.internal.variables import without_comment
 
 WEB = "127.0.0.1:9778"
@@ -58,7 +61,12 @@ class _Serve(click.Command):
         # Without a space after it, the # may begin the value of an option.
         if "# " in value and args[-len(words) :] == words:
             args = args[: -len(words)] + without_comment(value).split()
-        return super().parse_args(ctx, args)
+        with _noting_failure(ctx):
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with _noting_failure(ctx):
+            return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write one list for each section."""
@@ -68,6 +76,24 @@ class _Serve(click.Command):
                 formatter.write_dl([rows.pop(flag) for flag in flags.split()])
         with formatter.section("Other options"):
             formatter.write_dl(list(rows.values()))
+
+
+@contextmanager
+def _noting_failure(ctx: click.Context) -> Iterator[None]:
+    """Keep the reason for `status` if the start fails, also before there is a `Service`, as with a wrong variable."""
+    try:
+        yield
+    except click.exceptions.Exit:  # --help ends in this way.
+        raise
+    except Exception as error:
+        from raftcluster.lifecycle.last_failure import note_failure  # It loads parts of a node, which takes time.
+
+        reason = error
+        if isinstance(error, click.UsageError):
+            reason = Rejected(error.format_message(), remedy="correct that option, or its variable")
+        if ctx.obj is not None:  # The group of all commands gives the data directory.
+            note_failure(ctx.obj, reason)
+        raise
 
 
 @click.command(cls=_Serve, epilog=_DETAILS)

@@ -10,21 +10,21 @@ import time
 import click
 
 import raftcluster
+from raftcluster.assembly.client import Client
 from raftcluster.cli import output
-from raftcluster.cli.common import control
+from raftcluster.cli.no_answer import explaining_errors
 from raftcluster.errors import RaftclusterError
 from raftcluster.status import MemberRow, NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
 _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
 _COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
-_TIMEOUT_SECONDS = 5.0
 
 
-def watch_screen() -> None:
-    """Show the status of the node until Ctrl-C. Raises the error of the first request."""
-    client = control(_TIMEOUT_SECONDS)
-    before, then = client.status(), time.monotonic()
+def watch_screen(client: Client, first: NodeStatus) -> None:
+    """Show the status of the node until Ctrl-C, beginning with the `first` one."""
+    before = first
+    then = time.monotonic()
     lines = status_lines(before, before, 0)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -33,7 +33,8 @@ def watch_screen() -> None:
             _draw([f"{before['name']} in {before['cluster']}, {time.strftime('%X')} (Ctrl-C ends)", "", *lines])
             time.sleep(1)
             try:
-                status, now = client.status(), time.monotonic()
+                with explaining_errors():
+                    status, now = client.status(), time.monotonic()
                 lines, before, then = status_lines(status, before, now - then), status, now
             except RaftclusterError as error:
                 lines = [f"CRITICAL {error}"]
@@ -55,23 +56,6 @@ def observers_line(status: NodeStatus) -> str:
         return ""
     linked = sum(row["linked"] for row in rows)
     return f"{linked} of {len(rows)} linked"
-
-
-def step_lines(status: NodeStatus) -> list[str]:
-    """Return the lines about the next step, followed by an empty one. There are none if all is OK."""
-    step = status.get("next_step")
-    if step is None:
-        return []
-    lines = [f"cause      {step['cause']}"]
-    if step["command"]:
-        lines.append(f"next step  on {step['host']}: {step['command']}")
-    while other := step["if_gone"]:
-        lines.append(f"only if {step['host']} or its data is lost for good:")
-        lines.append(f"           {other['cause']}")
-        if other["command"]:
-            lines.append(f"           on {other['host']}: {other['command']}")
-        step = other
-    return [*lines, ""]
 
 
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:

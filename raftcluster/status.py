@@ -11,6 +11,27 @@ from raftcluster.codec import Value
 Role = Literal["leader", "voter", "learner", "observer"]
 Presence = Literal["up", "silent", "older", "unlinked"]
 CopyStep = Literal["sending", "receiving", "installing"]
+ConditionCode = Literal[
+    "stopped",
+    "not-stopped",
+    "gone",
+    "retired",
+    "complete",
+    "incomplete",
+    "unlisted",
+    "points-back",
+    "keep",
+    "later-host",
+    "no-later-host",
+    "no-member",
+    "rosters-differ",
+    "joined",
+    "repaired",
+    "lasts",
+]
+StepAction = Literal[
+    "start", "stop", "restart", "run", "enter-token", "look", "wait", "repair", "network", "roster", "restore"
+]
 
 
 class MemberRow(TypedDict):
@@ -41,17 +62,57 @@ class AlarmRow(TypedDict):
     level: str
 
 
-class NextStep(TypedDict):
-    """The one thing that an operator should do next."""
+class ConditionRow(TypedDict):
+    """Something that the operator has to find out or decide before taking an alternative."""
 
-    cause: str
-    """This says what is wrong, and what the command loses, if anything."""
+    code: ConditionCode
     host: str
-    """This is the name of the member on whose host to type the command."""
+    """The condition is about this host. It is empty if the condition is about none."""
+    text: str
+
+
+class CommandRow(TypedDict):
+    """One thing to do on one host."""
+
+    host: str
+    action: StepAction
+    text: str
+    """This says in words what to do. Beside a `command`, it is a remark, or empty."""
     command: str
-    """This is one shell line. If it is empty, wait, or repair what the cause names."""
+    """This is the shell line that does it. It is empty if the work has to be done by hand."""
+
+
+class LossRow(TypedDict):
+    """The data that an alternative gives up for good."""
+
+    hosts: list[str]
+    """What is lost lies only on these hosts."""
+    text: str
+
+
+class AlternativeRow(TypedDict):
+    """Commands that are right if all `conditions` hold."""
+
+    conditions: list[ConditionRow]
+    commands: list[CommandRow]
+    loss: LossRow | None
+
+
+class NextStep(TypedDict):
+    """What an operator should do next."""
+
+    code: NotRequired[str]
+    """This names the kind of cause. A node of release 0.4 gives neither this nor the `alternatives`."""
+    cause: str
+    """This says what is wrong."""
+    alternatives: NotRequired[list[AlternativeRow]]
+    """The operator takes the first one whose conditions hold. Those that lose nothing come first."""
+    host: str
+    """This is the name of the member on whose host to type the `command`."""
+    command: str
+    """This is the likeliest alternative as one shell line for the systemd service. It may be empty."""
     if_gone: "NextStep | None"
-    """This is the step to take instead if that host or its data is lost for good."""
+    """This is the step to take instead of the `command` if that host or its data is lost for good."""
 
 
 class CopyRow(TypedDict):

@@ -15,6 +15,7 @@
     web/           the web server's certificate and secret; see docs/cluster/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
+    failure.json   why the node has last failed; see `raftcluster.lifecycle.last_failure`
     control.sock   and read.sock, change.sock for groups, for which the directory has mode 0711
 
 An extension of the node may have folders beside these.

@@ -45,9 +45,13 @@ def failed(path: Path, text: str) -> StorageFailed:
     return StorageFailed(text, subject=str(path), remedy="check the disk, restart the node")
 
 
+class CorruptData(StorageFailed):
+    """The folder that is its `subject` has damaged data, so a repair of the disk does not help."""
+
+
 def corrupt(path: Path, reason: str) -> StorageFailed:
     """Return the error for stored data that is damaged."""
-    return StorageFailed(f"{path} is corrupt: {reason}", subject=str(path), remedy=REBUILD)
+    return CorruptData(f"{path} is corrupt: {reason}", subject=str(path), remedy=REBUILD)
 
 
 def forbidden(path: Path, reason: str) -> MissingPrivilege:

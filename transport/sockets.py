@@ -348,12 +348,22 @@ def bind_unix(path: str) -> Socket:
     return listener
 
 
+def is_listened_at(path: str) -> bool:
+    """Return True if a process listens at this Unix socket. Raises `OSError` if that cannot be found out."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(path)
+        except BlockingIOError:  # Its backlog is full.
+            pass
+        except (FileNotFoundError, ConnectionRefusedError):
+            return False
+    return True
+
+
 def remove_dead_socket(path: str) -> None:
     """Remove the socket that a dead process has left. Raises `EADDRINUSE` if a process answers there."""
-    with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(FileNotFoundError, ConnectionRefusedError):
-        probe.setblocking(False)
-        with contextlib.suppress(BlockingIOError):  # Its backlog is full.
-            probe.connect(path)
+    if is_listened_at(path):
         raise OSError(errno.EADDRINUSE, "another process answers there")
     if Path(path).is_socket():
         os.unlink(path)

@@ -61,12 +61,13 @@ class KnownNode:
 
     def unreachable_error(self) -> RaftclusterError:
         """Return the error for a call that has found no way to the node."""
-        failure = self.failure or self.not_running_error()
+        # Without a failure, the socket was connected, and the node has not greeted it.
+        failure = self.failure or self.not_running_error(is_silent=True)
         return failure.with_traceback(None)  # It would otherwise gather the frames of all who raise it.
 
-    def not_running_error(self) -> NotRunning:
-        """Return the error for a path at which nothing answers."""
-        remedy = absent_node.advice(self.path, is_worker=self.is_worker)
+    def not_running_error(self, *, is_silent: bool) -> NotRunning:
+        """Return the error for a path at which nothing answers. If it `is_silent`, a process listens there."""
+        remedy = absent_node.advice(self.path, is_worker=self.is_worker, is_silent=is_silent)
         return NotRunning(f"no node answers at {self.path}", subject=self.path, remedy=remedy)
 
     def closed_error(self) -> Unavailable:

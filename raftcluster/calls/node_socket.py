@@ -199,7 +199,7 @@ def _connect(node: KnownNode) -> GuardedSocket | None:
 
 def _connect_error(error: OSError, node: KnownNode) -> RaftclusterError:
     if isinstance(error, FileNotFoundError | ConnectionRefusedError | NotADirectoryError | BlockingIOError):
-        return node.not_running_error()
+        return node.not_running_error(is_silent=isinstance(error, BlockingIOError))  # Then its backlog is full.
     text = f"cannot open {node.path}: {error.strerror or error}"
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return Unavailable(text, subject=node.path, remedy="raise this process's limit of open files")

@@ -1,13 +1,16 @@
-"""The entries that a file system keeps at the top of a volume.
+"""What this host knows about its volumes: which are mounted, and what a file system keeps at the top of one.
 
-A data directory may be the top of a volume, and then leaves these entries alone.
+A data directory may be the top of a volume, and then leaves the entries of the file system alone.
 """
 
 from __future__ import annotations
 
+import os
+import re
 from pathlib import Path
 from typing import Final
 
+FSTAB: Final = "/etc/fstab"
 SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group")
 """Those of ext4 and XFS, of NFS filers, snapper and ZFS, and of disk quotas."""
 
@@ -15,3 +18,34 @@ SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.
 def own_names(folder: Path) -> set[str]:
     """The names in a folder that are not the file system's. Raises `OSError`."""
     return {entry.name for entry in folder.iterdir()}.difference(SYSTEM_NAMES)
+
+
+def mount_points() -> list[str]:
+    """Return the mount points, from proc_pid_mountinfo(5). Unlike `os.path.ismount`, that knows bind mounts."""
+    return _paths_in("/proc/self/mountinfo", column=4)
+
+
+def unmounted_volume(path: Path) -> str:
+    """Return the mount point at or above `path` that fstab(5) lists and that is not mounted, or "" if there is none."""
+    mounted = mount_points()
+    if not mounted:  # Without /proc nothing is known.
+        return ""
+    listed = {os.path.realpath(each) for each in _paths_in(FSTAB, column=1) if os.path.isabs(each)}
+    real = path.resolve()
+    for folder in map(str, (real, *real.parents)):
+        if folder in mounted or folder == "/":
+            break
+        if folder in listed:
+            return folder
+    return ""
+
+
+def _paths_in(table: str, column: int) -> list[str]:
+    """Return one column of a table of mounts, in which a space is written as an octal number."""
+    try:
+        lines = Path(table).read_bytes().splitlines()
+    except OSError:
+        return []
+    rows = [line.split() for line in lines if not line.lstrip().startswith(b"#")]
+    escaped = [row[column] for row in rows if len(row) > column]
+    return [os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), each)) for each in escaped]

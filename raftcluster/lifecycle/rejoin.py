@@ -30,13 +30,14 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Stora
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
+from raftcluster.internal.steps import Step
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import MemberStanding, to_remedy
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.node_record import REJOINED, has_mail
@@ -68,6 +69,8 @@ _INVITE: Final = (
     "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited; "
     "a host that is not to vote needs invite --observer"
 )
+_LACKING_MEMBERS: Final = ("no-quorum", "endorsement-needed")
+"""A refusal with one of these codes means that too few members run."""
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), _INVITE),
@@ -208,10 +211,8 @@ def _join(
             if is_untouched:
                 shutil.rmtree(stage)
             failure = _failure(errors, old["name"], is_untouched)
-            if failure.code in ("no-quorum", "endorsement-needed"):
-                step = stored_step(directory, old, MemberStanding.DAMAGED, ask=True)
-                if step["host"] != old["name"]:  # Otherwise the members know more than this node's data shows.
-                    failure.remedy = to_remedy(step)
+            if invitation is None or failure.code in _LACKING_MEMBERS:
+                _advise(failure, stored_step(directory, old, MemberStanding.DAMAGED, ask=True), old["name"])
             raise failure
         try:
             ask(stage / "new", addresses.pop(0), token, former=former)
@@ -240,6 +241,15 @@ def _save_records(
         raise
     except RaftclusterError as error:
         progress(f"warning: the former cluster's records of this host's files are not saved: {error.message}")
+
+
+def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
+    """Give `failure` the step as its remedy, unless the members know more than the data of this node shows."""
+    is_superseded = step.code == MemberStanding.RECOVERED.code
+    if is_superseded or (failure.code in _LACKING_MEMBERS and step.host != name):
+        failure.remedy = step.to_remedy()
+    if is_superseded:
+        failure.message = step.cause
 
 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:

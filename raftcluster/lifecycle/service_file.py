@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import sys
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from raftcluster.hosts.installation import paths
+from raftcluster.internal.launcher import is_installed_for
 from raftcluster.internal.variables import without_comment
 
 _ASSIGNMENT: Final = re.compile(
@@ -29,7 +29,7 @@ def service_setting(directory: Path, name: str) -> str:
 
     The result is "" if the file gives none or cannot be read, and if the service has another data directory.
     """
-    if not _is_directory_of_service(directory):
+    if not is_installed_for(directory):
         return ""
     try:
         variables = _variables(os.fsdecode(Path(paths.OPTIONS).read_bytes()))
@@ -57,11 +57,3 @@ def _variables(text: str) -> dict[str, str]:
             value = re.sub(r"\\(?:\n|(.))", r"\1", found["bare"])
         variables[found["name"]] = without_comment(value).strip()
     return variables
-
-
-def _is_directory_of_service(directory: Path) -> bool:
-    own = paths.DIRECTORY
-    # A push may choose another directory. It installs the program in PREFIX/releases/ID/venv.
-    with suppress(OSError, ValueError):
-        own = (Path(sys.prefix).parent.parent.parent / "directory").read_text().strip()
-    return os.path.realpath(own) == os.path.realpath(directory)

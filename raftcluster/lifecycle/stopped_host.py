@@ -1,54 +1,71 @@
-"""Finds the next step for a host on which no node answers, from its data directory and from the other members."""
+"""Finds the next step for a host on which no node answers.
+
+The node may hang, be about to start, be unable to start, or only be stopped. This module tells these apart by the data
+directory, by the disk, by systemd and by the other members. It changes nothing, and never takes the directory's lock.
+"""
 
 from __future__ import annotations
 
 import os
 import platform
+import shlex
+import subprocess
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.consensus.receipts import Evidence
-from raftcluster.errors import NotRunning, RaftclusterError
+from raftcluster.errors import MissingPrivilege, RaftclusterError
 from raftcluster.hosts.installation.paths import MARKS
+from raftcluster.internal import volumes
+from raftcluster.internal.launcher import UNIT, Launcher, lock_holder
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership.advice import START, MemberStanding, new_step, to_remedy
+from raftcluster.lifecycle.last_failure import LastFailure, read_failure
+from raftcluster.lifecycle.service_file import service_setting
+from raftcluster.membership.advice import SOME_MEMBER, MemberStanding, restore_backup
 from raftcluster.membership.reconciler import REMOVED
-from raftcluster.membership.stored_situation import stored_step
-from raftcluster.status import NextStep
+from raftcluster.membership.stored_situation import stored_launcher, stored_step
+from raftcluster.storage import disk
 from raftcluster.storage.directory import DataDirectory, read_object
+from raftcluster.transport import sockets
 
 RECEIPTS: Final = "receipts.json"
 """This file in the data directory holds the evidence of the rollback detector."""
+SYSTEMD_TIMEOUT: Final = 1.0
+"""systemd gets this many seconds for an answer about the unit."""
+_GOOD_RESULTS: Final = ("", "success", "exec-condition")
+"""A unit with one of these results has not failed. The last one means that there was no node to start."""
 
 
-def explain(path: Path, error: RaftclusterError) -> NextStep:
+def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     """Return the next step after a request for the status of the node in `path` has raised `error`.
 
-    If a start would not help, the step also becomes the remedy of the error. This may dial the other members.
+    The node `is_silent` if the request has run out of time. This function may dial the other members.
     """
-    host = platform.node()
-    is_stopped = isinstance(error, NotRunning) and bool(error.remedy)  # A host that waits for its cluster gives none.
+    launcher = Launcher.find(path, platform.node())
+    if isinstance(error, MissingPrivilege):
+        return _step_for_error("not-permitted", error, launcher.me)
+    if is_silent:
+        return _hanging(path, error, launcher)
     try:
         check_finished(path)
         if not (path / "node.json").exists():
-            return _without_data(path, host) if is_stopped else new_step(str(error), host)
+            return _without_node(path, error, launcher)
         directory = DataDirectory.look(path)
         node = directory.read_node()
-        host = node["name"]
-        if step := step_instead_of_start(directory, node):
-            error.remedy = f"{step['cause']}; {to_remedy(step)}" if step["command"] else to_remedy(step)
-            return step
+        return _with_node(directory, node)
     except RaftclusterError as obstacle:
-        return new_step(str(obstacle), host)
+        return _step_for_error("start-failed", obstacle, launcher.me)
     except OSError:  # This user may not look into the directory.
-        return new_step(str(error), host)
-    return new_step(f"the node of {host} does not run", host, START) if is_stopped else new_step(str(error), host)
+        return _step_for_error("not-permitted", error, launcher.me)
 
 
-def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> NextStep | None:
-    """Return the next step if this node would refuse to start, and otherwise None. `node` is node.json."""
+def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> Step | None:
+    """Return the next step if this node is known to be unfit as a member, and otherwise None. `node` is node.json."""
     if (directory.path / REMOVED).exists():
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     stored = read_object(directory.path / RECEIPTS) or {}
@@ -58,10 +75,145 @@ def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> 
     return None
 
 
-def _without_data(path: Path, host: str) -> NextStep:
+def _step_for_error(code: str, error: RaftclusterError, host: str) -> Step:
+    return simple_step(code, error.message, HostCommand(host, "repair", error.remedy or "correct that"))
+
+
+def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
+    """Return the step for a node whose process runs, but does not answer."""
+    with suppress(RaftclusterError):  # The host may have no node yet, or this user may not read its name.
+        launcher = stored_launcher(path, DataDirectory.look(path).read_node())
+    cause = f"the node of {launcher.me} hangs, or its host is overloaded: {error.message}"
+    return simple_step("hangs", cause, launcher.restart(launcher.me))
+
+
+def _with_node(directory: DataDirectory, node: Mapping[str, Any]) -> Step:
+    """Return the step for a host whose data directory has a node. What must be repaired first is looked for first."""
+    path = directory.path
+    launcher = stored_launcher(path, node)
+    me = launcher.me
+    if os.statvfs(path).f_flag & os.ST_RDONLY:
+        repair = "see in dmesg whether that disk has failed, repair it, and mount it writable"
+        return _repair_and_start("read-only", f"{path} is on a read-only file system", repair, launcher)
+    if step := step_instead_of_start(directory, node):
+        return step
+    if failure := read_failure(path, node["cluster_id"]):
+        return _after_failure(directory, node, failure, launcher)
+    if holder := lock_holder(path):
+        return _busy(holder, launcher)
+    if not disk.has_space(path):
+        return _repair_and_start("disk-full", f"the disk of {path} is full", "free space on that disk", launcher)
+    return _failed_service(launcher) or simple_step("stopped", f"the node of {me} is stopped", launcher.start(me))
+
+
+def _repair_and_start(code: str, reason: str, repair: str, launcher: Launcher) -> Step:
+    me = launcher.me
+    return simple_step(
+        code, f"the node of {me} cannot run: {reason}", HostCommand(me, "repair", repair), launcher.start(me)
+    )
+
+
+def _after_failure(directory: DataDirectory, node: Mapping[str, Any], failure: LastFailure, launcher: Launcher) -> Step:
+    """Return the step for a node whose last start, or last run, has ended with an error."""
+    me = launcher.me
+    step = _repair_and_start("start-failed", failure.message, failure.remedy or "correct that", launcher)
+    if failure.corrupt_folder in (directory.tables.name, directory.log.name):
+        step = stored_step(directory, node, MemberStanding.DAMAGED, ask=True, is_unreadable=True)
+        step = replace(step, cause=f"the node of {me} cannot run, because {failure.message}")
+    elif failure.corrupt_folder == directory.local.name:  # `rejoin` would keep this folder.
+        set_aside = HostCommand(me, "repair", f"move {directory.local} away")
+        loss = Loss([me], f"the settings below local/ that only {me} has")
+        step = replace(step, alternatives=[Alternative([set_aside, launcher.start(me)], (), loss)])
+    else:
+        return step
+    # The note stays until a start succeeds, even if the operator has put intact files back.
+    start = Alternative([launcher.start(me)], [Condition("repaired", me)])
+    return replace(step, alternatives=[*step.alternatives, start])
+
+
+def _busy(holder: int, launcher: Launcher) -> Step:
+    """Return the step for a directory that a process has locked, although no node answers."""
+    me = launcher.me
+    cause = f"process {holder} uses {launcher.directory}, but no node answers yet"
+    wait = HostCommand(me, "wait", "wait, because the node may be starting or stopping; its log says what it is doing")
+    socket = HostCommand(me, "repair", "a program that calls Node.open has no control socket: use raftcluster.Service")
+    lasts = [Condition("lasts")]
+    alternatives = [Alternative([wait]), Alternative([launcher.restart(me)], lasts)]
+    if not launcher.has_service and not (Path(launcher.directory) / "control.sock").exists():
+        alternatives.append(Alternative([socket], lasts))
+    return Step("busy", cause, me, alternatives)
+
+
+def _failed_service(launcher: Launcher) -> Step | None:
+    """Return the step for a failure that only systemd has seen, such as a crash, or None if it has seen none."""
+    if not launcher.has_service:
+        return None
+    result = _output_of("systemctl", "show", "--property=Result", "--value", UNIT)
+    if result in _GOOD_RESULTS:
+        return None
+    reason = f"its service has ended with the result {result}"
+    if result == "exit-code" and (line := _output_of("journalctl", f"_SYSTEMD_UNIT={UNIT}", "-qn1", "--output=cat")):
+        reason += f" and the words {line!r}"
+    repair = "look for the reason with journalctl -u raftcluster, and correct it"
+    return _repair_and_start("start-failed", reason, repair, launcher)
+
+
+def _output_of(*command: str) -> str:
+    """Return what a command of systemd prints, or "" if it cannot tell."""
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=SYSTEMD_TIMEOUT)
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return done.stdout.strip()
+
+
+def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
+    """Return the step for a host whose data directory is missing or empty."""
+    me = launcher.me
+    folders = (_setting(path, "marks") or None, MARKS)
+    marks = [mark for folder in folders if os.path.exists((mark := Mark(path, folder)).file)]
+    missing = [volumes.unmounted_volume(path), *(mark.unmounted_volume() for mark in marks)]
+    if volume := next(filter(None, missing), ""):
+        line = f"mount {shlex.quote(volume)}"
+        cause = f"{path} holds no node, because the volume at {volume} is not mounted"
+        step = simple_step("not-mounted", cause, HostCommand(me, "run", "", line, line), launcher.start(me))
+        records = " and ".join([f"its line in {volumes.FSTAB}", *(str(mark.file) for mark in marks)])
+        forget = HostCommand(me, "repair", f"delete {records}, and run this command again")
+        return replace(step, if_gone=simple_step("not-mounted", f"the volume at {volume} is lost", forget))
+    with suppress(OSError):  # The path may be too long for a socket.
+        if sockets.is_listened_at(str(path / "control.sock")):
+            return _waiting(error, me)
+
+    if failed := _failed_service(launcher):
+        return failed
     cause = f"{path} holds no node"
-    folders = (os.environ.get("RAFTCLUSTER_MARKS") or None, MARKS)  # A shell does not have the service's variables.
-    if os.environ.get("RAFTCLUSTER_PEERS") or any(os.path.exists(Mark(path, each).file) for each in folders):
-        return new_step(f"{cause}; this host has a list of peers, and joins them by itself", host, START)
-    remedy = "run raftcluster status on a member, and take the step for a host that is gone for good"
-    return new_step(f"{cause}: if this host has lost its data, {remedy}; if no member is left, restore a backup", host)
+    if marks or _setting(path, "peers"):
+        cause += ", but this host has a list of peers, and joins them by itself"
+        return simple_step("stopped", cause, launcher.start(me))
+    choices = (
+        "name another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
+    )
+    as_gone = HostCommand(SOME_MEMBER, "look", f"follow raftcluster status there, and count {me} as lost for good")
+    alternatives = [
+        Alternative([HostCommand(me, "repair", choices)]),
+        Alternative([as_gone], [Condition("gone", me)]),
+        restore_backup(me, Condition("no-member")),
+    ]
+    return Step("no-node", cause, me, alternatives)
+
+
+def _setting(path: Path, name: str) -> str:
+    """Return an option of `serve` from this shell's variables, or else from the service's file."""
+    return os.environ.get(f"RAFTCLUSTER_{name.upper()}") or service_setting(path, name)
+
+
+def _waiting(error: RaftclusterError, me: str) -> Step:
+    """Return the step for a host that waits for the others on its roster. `error` says what for."""
+    same_roster = HostCommand(me, "roster", "give all hosts the same list and the same secret, and restart them")
+    alternatives = [
+        Alternative([HostCommand(me, "wait", "do what the cause asks for, or wait")]),
+        Alternative([same_roster], [Condition("rosters-differ")]),
+        # A host that was installed again does not know that it was a member.
+        restore_backup(me, Condition("no-member")),
+    ]
+    return Step("waiting", error.message, me, alternatives)

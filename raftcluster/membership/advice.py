@@ -2,29 +2,30 @@
 
 The status, the alarms and the errors of a node that must not start all take their advice from here. The rules are:
 
-1. A host whose cluster was recovered elsewhere joins the recovered cluster.
-2. What may only be stopped is started first, because that loses nothing.
-3. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
-4. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
-5. A host with outdated data leaves the advice to a running member, unless it can see all that matters.
+1. A known obstacle in the network is removed first. While it lasts, nothing else is offered.
+2. A host whose cluster was recovered elsewhere joins the recovered cluster.
+3. What may only be stopped is started first, because that loses nothing.
+4. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
+5. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
+6. A host with outdated data leaves the advice to a running member, unless it can see all that matters.
 
-Where two versions of the data exist, only the operator can choose. The step then has no command.
+Where two versions of the data exist, only the operator can choose. The step then has an alternative for each.
 """
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final
 
+from raftcluster.internal.arguments import host_of, is_address
+from raftcluster.internal.launcher import Launcher
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.membership.manifests import is_endorsed
-from raftcluster.status import NextStep
 
-START: Final = "systemctl start raftcluster"
-STOP: Final = "systemctl stop raftcluster"
-_RESTORE: Final = "move the data directory away, and restore a backup with raftcluster restore"
+SOME_MEMBER: Final = "MEMBER"
+"""This stands for a host whose name this host does not know."""
 
 
 class MemberStanding(Enum):
@@ -44,6 +45,11 @@ class MemberStanding(Enum):
     ORIGINAL = "still accepts changes for the original cluster"
     REMOVED = "was removed from the cluster"
     GONE = "is gone for good"
+
+    @property
+    def code(self) -> str:
+        """The code of a step whose cause is this standing, such as `member-silent`."""
+        return f"member-{self.name.lower()}"
 
 
 _LOST: Final = (MemberStanding.GONE, MemberStanding.DAMAGED, MemberStanding.UNACCEPTED, MemberStanding.EMPTY)
@@ -67,6 +73,8 @@ class Situation:
     """These members have missed a generation of certificates."""
     behind: Collection[str] = ()
     """These members are known to lack entries that another running member has committed."""
+    unreadable: Collection[str] = ()
+    """The tables or the log of these members cannot be opened, so not even `recover` can use them."""
     addresses: Mapping[str, str] = field(default_factory=dict)
     """Maps each member to its host and port."""
     refusals: Mapping[str, str] = field(default_factory=dict)
@@ -74,8 +82,9 @@ class Situation:
     is_superseded: bool = False
     """This is True if a member is known to have been recovered as a new cluster, even if it is silent by now."""
     has_mail: bool = True
-    has_app: bool = False
-    """This is True if commands that work on a data directory need the option --app."""
+    launcher: Launcher = field(default_factory=Launcher)
+    obstacle: Step | None = None
+    """This step removes what is known to keep this host and the others apart, such as a firewall."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of these standings. Those that are likelier to have all data come first."""
@@ -108,28 +117,8 @@ class Situation:
         return f"{name} {standing.value}"
 
 
-def new_step(cause: str, host: str, command: str = "", if_gone: NextStep | None = None) -> NextStep:
-    """Return a step. Without a `command`, the `cause` must say what to repair or to wait for."""
-    return NextStep(cause=cause, host=host, command=command, if_gone=if_gone)
-
-
-def to_remedy(step: NextStep) -> str:
-    """Return a step and its alternatives as the remedy of an alarm or an error."""
-    remedy = f"on {step['host']}: {step['command']}" if step["command"] else step["cause"]
-    if step["if_gone"] is None:
-        return remedy
-    return f"{remedy}; if {step['host']} is gone for good, {to_remedy(step['if_gone'])}"
-
-
-def while_stopped(command: str) -> str:
-    """Return the shell line that stops the node, runs `command`, and starts the node again."""
-    return f"{STOP} && {command} && {START}"
-
-
-def next_step(situation: Situation) -> NextStep | None:
+def next_step(situation: Situation) -> Step | None:
     """Return the step that comes first, or None if all members are up."""
-    if _knows_too_little(situation):
-        return _defer(situation)
     in_order = [
         *situation.having(MemberStanding.RECOVERED, MemberStanding.ORIGINAL),
         *situation.having(MemberStanding.REMOVED, MemberStanding.MOVED, MemberStanding.FULL),
@@ -139,38 +128,61 @@ def next_step(situation: Situation) -> NextStep | None:
         *situation.having(MemberStanding.SILENT),
         *situation.having(MemberStanding.OUTSIDE),
     ]
-    return step_for(situation, in_order[0]) if in_order else None
+    if not in_order:
+        return None
+    if situation.obstacle is None and _knows_too_little(situation):
+        return _defer(situation)
+    return step_for(situation, in_order[0])
 
 
-def step_for(situation: Situation, name: str) -> NextStep:
+def step_for(situation: Situation, name: str) -> Step:
     """Return the first step towards a cluster in which the member `name` is up again, or is no member."""
-    cause = situation.describe(name)
-    me = situation.me
+    if situation.obstacle is not None:
+        return situation.obstacle
     match situation.standings[name]:
         case MemberStanding.SILENT:
             return _start(situation, name)
         case MemberStanding.RECOVERED:
-            cause += f", and {me} still belongs to the old one; changes that only the old cluster has will be lost"
-            return new_step(cause + _repair_first(name), me, _rejoin_with_token(situation, name))
+            return _follow_recovery(situation, name)
         case MemberStanding.ORIGINAL:
-            cause += (
-                f", so {me} accepts no changes. To keep the data of {me}, stop {name}, and let it rejoin. "
-                f"Otherwise {me} rejoins, and changes that only {me} has will be lost"
-            )
-            command = _rejoin_with_token(situation, name)
-            return new_step(cause + _repair_first(name), me, command)
+            return _give_way(situation, name)
         case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
-            return new_step(f"{cause}: free space on that disk, or see in dmesg why it hangs", name)
+            repair = HostCommand(name, "repair", "free space on the node's disk, or see in dmesg why it hangs")
+            return _step(situation, name, name, [Alternative([repair])])
         case MemberStanding.FORKED | MemberStanding.FOREIGN:
             return _choose(situation, name)
         case MemberStanding.OUTSIDE | MemberStanding.UP:
-            reason = situation.refusals.get(name, f"if this lasts, follow raftcluster status on {name}")
-            is_other = situation.standings[name] is MemberStanding.OUTSIDE and name != me
-            return new_step(f"{cause}: {reason}", name, if_gone=_stop_retired(name) if is_other else None)
+            return _wait_for_link(situation, name)
         case _:
             return _go_on_without(situation, name)
+
+
+def look_at(host: str) -> HostCommand:
+    """Return the command that sends the operator to another host, which knows more."""
+    return HostCommand(host, "look", "follow raftcluster status there")
+
+
+def restore_backup(host: str, *conditions: Condition) -> Alternative:
+    """Return the last resort, for a cluster of which no member has the data."""
+    restore = HostCommand(
+        host, "restore", "move the data directory away, and restore a backup with raftcluster restore"
+    )
+    return Alternative([restore], conditions, Loss([], "all that has changed since the backup"))
+
+
+def _step(
+    situation: Situation,
+    name: str,
+    host: str,
+    alternatives: list[Alternative],
+    *,
+    detail: str = "",
+    if_gone: Step | None = None,
+) -> Step:
+    """Return a step whose cause is the standing of the member `name`. `detail` continues that sentence."""
+    return Step(situation.standings[name].code, situation.describe(name) + detail, host, alternatives, if_gone)
 
 
 def _knows_too_little(situation: Situation) -> bool:
@@ -187,74 +199,121 @@ def _knows_too_little(situation: Situation) -> bool:
             return False
 
 
-def _defer(situation: Situation) -> NextStep:
+def _defer(situation: Situation) -> Step:
     """Return the step that sends the operator of this host to a running member."""
     me = situation.me
     member = situation.having(MemberStanding.UP)[0]
-    cause = (
-        f"{situation.describe(me)}, and may not know how the other members are: follow raftcluster status on {member}. "
-        f"If that only points back to {me}, run on {me}: "
-    )
-    cause += _rejoin_with_token(situation, member, is_member=True)
-    return new_step(cause, member, if_gone=_stop_retired(member))
+    alternatives = [
+        Alternative([look_at(member)]),
+        Alternative(
+            _rejoin_with_token(situation, me, member, is_member=True), [Condition("points-back", member, situation.me)]
+        ),
+    ]
+    detail = ", and may not know how the other members are"
+    return _step(situation, me, member, alternatives, detail=detail, if_gone=_stop_retired(situation, member))
 
 
-def _stop_retired(name: str) -> NextStep:
+def _stop_retired(situation: Situation, name: str) -> Step:
     """Return the step for a host that runs, although its operator has given it up, as by a removal that was lost."""
-    return new_step(f"{name} is out of service, but its node still runs and counts as a member", name, STOP)
+    cause = f"{name} is out of service, but its node still runs and counts as a member"
+    return simple_step("member-retired", cause, situation.launcher.stop(name))
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:
     return [name for name in situation.having(MemberStanding.SILENT) if name not in situation.observers]
 
 
-def _if_gone(situation: Situation, name: str) -> NextStep:
+def _if_gone(situation: Situation, name: str) -> Step:
     return step_for(situation.supposing(name, MemberStanding.GONE), name)
 
 
-def _start(situation: Situation, name: str) -> NextStep:
+def _only_on(situation: Situation, *names: str) -> Loss:
+    """Return the loss of what no other hosts than these have."""
+    data = "changes and held mail" if situation.has_mail else "changes"
+    return Loss(names, f"the {data} that exist only on {' or '.join(names)}")
+
+
+def _start(situation: Situation, name: str) -> Step:
     """Return the step that starts a silent member."""
-    causes = [situation.describe(name)]
-    if name in situation.away:
-        causes = [f"{name} has given up its vote for a stop, and is not back"]
+    me = situation.me
+    detail = ", and has given up its vote for a stop" if name in situation.away else ""
     for other in situation.having(MemberStanding.OUTSIDE):
-        reason = f": {situation.refusals[other]}" if other in situation.refusals else ""
-        causes.append(situation.describe(other) + reason)
-    causes.append(f"if {name} runs already, repair the network path to {situation.addresses.get(name, 'it')}")
+        detail += f", while {situation.describe(other)}"
+        if other in situation.refusals:
+            detail += f": {situation.refusals[other]}"
+    address = situation.addresses.get(name, "it")
+    network = HostCommand(name, "network", f"if that names no cause, repair the network path from {me} to {address}")
+    alternatives = [
+        Alternative([situation.launcher.start(name)], [Condition("stopped", name)]),
+        Alternative([look_at(name), network], [Condition("not-stopped", name)]),
+    ]
     # The others may have removed this host, even if one of them has gone since. Their firewalls would hide that.
     if situation.can_change_members(MemberStanding.SILENT, MemberStanding.GONE):
-        me = situation.me
-        causes.append(f"{me} may have been removed, and if it rejoins, changes that {name} lacks will be lost")
-        causes.append(
-            f"if raftcluster status there does not list {me}, run on {me}: {_rejoin_with_token(situation, name)}"
-        )
-    return new_step("; ".join(causes), name, START, _if_gone(situation, name))
+        conditions = [Condition("unlisted", name, me), Condition("complete", name)]
+        alternatives.append(Alternative(_rejoin_with_token(situation, me, name), conditions, _only_on(situation, me)))
+    return _step(situation, name, name, alternatives, detail=detail, if_gone=_if_gone(situation, name))
 
 
-def _choose(situation: Situation, name: str) -> NextStep:
-    """Return the step for a member that runs with other data. Its cause has the commands for either choice."""
+def _wait_for_link(situation: Situation, name: str) -> Step:
+    """Return the step for a member that runs, but has no link."""
+    alternatives = [Alternative([HostCommand(name, "wait", "wait for the link")])]
+    detail = ""
+    if name in situation.refusals:
+        alternatives = [Alternative([HostCommand(name, "repair", f"correct this: {situation.refusals[name]}")])]
+        detail = ", because the link is refused"
+    if situation.standings[name] is not MemberStanding.OUTSIDE or name == situation.me:
+        return _step(situation, name, name, alternatives, detail=detail)
+    alternatives.append(Alternative([look_at(name)], [Condition("lasts")]))
+    return _step(situation, name, name, alternatives, detail=detail, if_gone=_stop_retired(situation, name))
+
+
+def _follow_recovery(situation: Situation, name: str) -> Step:
+    """Return the step for this host when the member `name` has become a new cluster."""
     me = situation.me
-    keeper = next(iter(situation.having(MemberStanding.UP)), me)
-    can_replace = situation.can_change_members(MemberStanding.UP)
-    others = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
-    if can_replace:
-        commands = [f"ssh {name} {STOP}", _admit(situation, name, keeper, is_member=True)]
-    else:  # All members that run are moved, because one that is left out would be offered the same choice again.
-        commands = [f"ssh {each} {STOP}" for each in others]
-        commands.append(while_stopped(_with_app(situation, "raftcluster recover")))
-        for each in situation.having(MemberStanding.UP)[1:]:
-            commands += [f"ssh {each} {STOP}", _admit(situation, each, keeper, is_member=False)]
-        commands += [_admit(situation, each, keeper, is_member=False) for each in others]
-    cause = (
-        f"{situation.describe(name)}. Choose the data to keep; what only the other side has will be lost. "
-        f"To keep that of {name}, follow raftcluster status there, or if that does not list {me}, "
-        f"run on {me}: {_rejoin_with_token(situation, name)}. "
-        f"To keep that of {keeper}, run on {keeper}: {' && '.join(commands)}"
-    )
-    return new_step(cause, name, if_gone=_if_gone(situation, name))
+    alternatives = _join(situation, name, loss=_only_on(situation, me))
+    return _step(situation, name, me, alternatives, detail=f", and {me} still belongs to the old one")
 
 
-def _go_on_without(situation: Situation, name: str) -> NextStep:
+def _give_way(situation: Situation, name: str) -> Step:
+    """Return the step for this host when it was recovered or restored, although the original cluster still works."""
+    me = situation.me
+    later = HostCommand(name, "repair", f"once {me} accepts changes, invite this host there, and let it rejoin")
+    alternatives = [
+        *_join(situation, name, Condition("keep", name), loss=_only_on(situation, me)),
+        Alternative([situation.launcher.stop(name), later], [Condition("keep", me)], _only_on(situation, name)),
+    ]
+    return _step(situation, name, me, alternatives, detail=f", so {me} accepts no changes")
+
+
+def _choose(situation: Situation, name: str) -> Step:
+    """Return the step for a member that runs with other data. It has the commands for either choice."""
+    me = situation.me
+    launcher = situation.launcher
+    up = situation.having(MemberStanding.UP)
+    keeper = up[0] if up else me
+    if situation.can_change_members(MemberStanding.UP):
+        losers = [name]
+        commands = _rejoin_with_token(situation, name, keeper, is_member=True)
+    else:
+        # All members that run are moved, because one that is left out would be offered the same choice again.
+        losers = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
+        commands = [*map(launcher.stop, losers), *launcher.while_stopped(keeper, "recover")]
+        for each in up[1:]:
+            commands += _rejoin_with_token(situation, each, keeper)
+        for each in losers:
+            commands += _admit(situation, each, keeper, is_member=False)
+    keep_other = Condition("keep", name)
+    own_side = _only_on(situation, *(up or [me]))
+    alternatives = [
+        Alternative([look_at(name)], [keep_other], own_side),
+        Alternative(_rejoin_with_token(situation, me, name), [keep_other, Condition("unlisted", name, me)], own_side),
+    ]
+    if keeper not in situation.unreadable:
+        alternatives.append(Alternative(commands, [Condition("keep", keeper)], _only_on(situation, *losers)))
+    return _step(situation, name, name, alternatives, if_gone=_if_gone(situation, name))
+
+
+def _go_on_without(situation: Situation, name: str) -> Step:
     """Return the step for a member whose data is lost."""
     if situation.can_change_members(MemberStanding.UP):
         return _replace(situation, name)
@@ -273,121 +332,119 @@ def _go_on_without(situation: Situation, name: str) -> NextStep:
     return _recover(situation)
 
 
-def _replace(situation: Situation, name: str) -> NextStep:
+def _replace(situation: Situation, name: str) -> Step:
     """Return the step by which the other members, who are enough for that, remove or replace this one."""
-    cause = situation.describe(name)
+    launcher = situation.launcher
     member = situation.having(MemberStanding.UP)[0]
-    match situation.standings[name]:
-        case MemberStanding.GONE:
-            if situation.has_mail:
-                cause += "; held mail of which it had the only copy is lost"
-            return new_step(cause, member, f"raftcluster members remove {name}")
-        case MemberStanding.EMPTY:
-            cause += "; it replaces its former member by itself, after a minute"
-            return new_step(cause, name, if_gone=_if_gone(situation, name))
-        case MemberStanding.UNACCEPTED:
-            command = _rejoin_with_token(replace(situation, me=name), member, is_member=True)
-            if name != situation.me:
-                return new_step(cause, name, command, _if_gone(situation, name))
-            # Members that this host has not heard of may be down.
-            cause += f"; first follow raftcluster status on {member}, until that only points back to {name}"
-            return new_step(cause, name, command)
-        case _:
-            if_gone = None if name == situation.me else _if_gone(situation, name)
-            return new_step(cause, name, while_stopped(_with_app(situation, "raftcluster rejoin")), if_gone)
+    standing = situation.standings[name]
+    if standing is MemberStanding.GONE:
+        loss = Loss([name], f"the held mail of which {name} had the only copy") if situation.has_mail else None
+        return _step(situation, name, member, [Alternative([launcher.run(member, f"members remove {name}")], (), loss)])
+
+    is_me = name == situation.me
+    if standing is MemberStanding.EMPTY:
+        alternatives = [
+            Alternative([HostCommand(name, "wait", "wait a minute, until it has replaced its former member")])
+        ]
+    elif standing is MemberStanding.DAMAGED:
+        alternatives = [Alternative(launcher.while_stopped(name, "rejoin"))]
+    elif is_me:
+        # Members that this host has not heard of may be down.
+        rejoin = _rejoin_with_token(situation, name, member, is_member=True)
+        alternatives = [
+            Alternative(rejoin, [Condition("points-back", member, situation.me)]),
+            Alternative([look_at(member)]),
+        ]
+    else:
+        alternatives = [Alternative(_rejoin_with_token(situation, name, member, is_member=True))]
+    return _step(situation, name, name, alternatives, if_gone=None if is_me else _if_gone(situation, name))
 
 
-def _recover(situation: Situation) -> NextStep:
+def _recover(situation: Situation) -> Step:
     """Return the step that makes a new cluster of the best survivor."""
+    me = situation.me
+    launcher = situation.launcher
     lost = [name for name in situation.having(*_LOST) if name not in situation.observers]
-    cause = "; ".join(map(situation.describe, lost))
+    cause = " and ".join(map(situation.describe, lost or situation.having(*_LOST)))
     survivors = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE, MemberStanding.FULL)
     if not survivors and len({*situation.voters, *situation.away}) > 1:  # `recover` refuses on the only voter.
         survivors = situation.having(MemberStanding.DAMAGED, MemberStanding.UNACCEPTED)
+        survivors = [name for name in survivors if name not in situation.unreadable]
     if not survivors:
-        return new_step(f"{cause}, and no other member has the data: {_RESTORE}", situation.me)
-    host = survivors[0]
-    cause += f". Too few voters are left, so {host} must begin a new cluster"
-    if set(situation.voters) != {host}:
-        data = "changes and held mail" if situation.has_mail else "changes"
-        cause += f"; {data} that have not reached {host} will be lost"
-    if situation.is_superseded:
-        cause += (
-            ". But if a further host has joined the recovered cluster, follow raftcluster status there instead, "
-            f"and then run on {situation.me}: {_rejoin_with_token(situation, 'MEMBER')}"
+        return Step(
+            "data-lost", f"{cause}, and no other member has the data", me, [restore_backup(me, Condition("no-member"))]
         )
-    elif survivors == [situation.me] and len(situation.standings) > 1:  # No member can show that it was put back.
-        cause += f". If the cluster has a host that {host} does not list, that host has later data: recover there"
+
+    host = survivors[0]
     # `recover` would count a node that still runs, although it can never take part again.
-    stops = [f"ssh {name} {STOP}" for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
-    return new_step(cause, host, " && ".join([*stops, while_stopped(_with_app(situation, "raftcluster recover"))]))
+    commands = [launcher.stop(name) for name in situation.having(MemberStanding.UNACCEPTED) if name != host]
+    commands += launcher.while_stopped(host, "recover")
+    others = sorted(situation.standings.keys() - {host})
+    loss = _only_on(situation, *others) if others and set(situation.voters) != {host} else None
+    alternatives = [Alternative(commands, (), loss)]
+    # A host may have joined a recovered cluster. And no member can show a sole survivor that it was put back.
+    if situation.is_superseded or (survivors == [me] and others):
+        alternatives = [Alternative(commands, [Condition("no-later-host", me)], loss)]
+        later_host = Condition("later-host", me)
+        if situation.is_superseded:
+            alternatives += _join(situation, SOME_MEMBER, later_host, loss=_only_on(situation, me))
+        else:
+            alternatives.append(Alternative([look_at("that host")], [later_host]))
+    return Step("quorum-lost", f"{cause}, so {host} must begin a new cluster", host, alternatives)
 
 
-def _ask_a_member(situation: Situation) -> NextStep:
+def _ask_a_member(situation: Situation) -> Step:
     """Return the step for this host if it was removed or has moved. Firewalls may hide the members from it then."""
     me = situation.me
-    cause = situation.describe(me)
+    launcher = situation.launcher
     members = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE) or situation.having(MemberStanding.SILENT)
     if not members:
-        remedy = "invite it on a member, and run raftcluster rejoin --invited ADDRESS here"
-        return new_step(f"{cause}: {remedy}; if no member is left, {_RESTORE}", me)
+        rejoin = HostCommand(me, "repair", "invite this host on a member, and run raftcluster rejoin --invited ADDRESS")
+        return _step(situation, me, me, [Alternative([rejoin]), restore_backup(me, Condition("no-member"))])
+    member = members[0]
     if situation.standings[me] is MemberStanding.MOVED:
-        return new_step(cause, members[0], f"raftcluster members move {me} {situation.addresses[me]}")
-    cause += "; if it is to be a member again, it rejoins"
-    if situation.has_mail:
-        cause += " with the held mail that it has"
-    # A member that was put back to a snapshot may not know of the removal.
-    cause += f"{_repair_first(members[0])}, and count {me} as gone for good in it"
-    if situation.standings[members[0]] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
-        command = f"ssh {me} {STOP} && {_admit(situation, me, members[0], is_member=False)}"
-        return new_step(cause, members[0], command, _ask_a_member(situation.supposing(members[0], MemberStanding.GONE)))
-    rejoin = new_step(cause, me, _rejoin_with_token(situation, members[0]))
+        move = launcher.run(member, f"members move {me} {situation.addresses[me]}")
+        return _step(situation, me, member, [Alternative([move])])
+    if situation.standings[member] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
+        if_gone = _ask_a_member(situation.supposing(member, MemberStanding.GONE))
+        return _step(situation, me, member, _join(situation, member), if_gone=if_gone)
+
+    step = _step(situation, me, me, _join(situation, member))
     silent = _silent_non_observers(situation)
     if silent and situation.having(MemberStanding.UP) and not situation.can_change_members(MemberStanding.UP):
-        cause = f"{situation.describe(me)}, and too few members run to admit it: {situation.describe(silent[0])}"
-        return new_step(cause, silent[0], START, if_gone=rejoin)
-    return rejoin
+        start = Alternative([launcher.start(silent[0])], [Condition("stopped", silent[0])])
+        alternatives = [start, Alternative([look_at(member)])]
+        detail = f", and too few members run to admit it, because {situation.describe(silent[0])}"
+        return _step(situation, me, silent[0], alternatives, detail=detail, if_gone=step)
+    return step
 
 
-def _repair_first(member: str) -> str:
-    """Return the condition for joining the cluster of `member`, whose state a host outside of it cannot see."""
-    return f"; if raftcluster status on {member} misses a member, take the step there first"
+def _join(situation: Situation, member: str, *conditions: Condition, loss: Loss | None = None) -> list[Alternative]:
+    """Return the alternatives by which this host joins the cluster of `member`, whose state it cannot see."""
+    rejoin = _rejoin_with_token(situation, situation.me, member)
+    return [
+        Alternative(rejoin, [*conditions, Condition("complete", member)], loss),
+        Alternative([look_at(member)], [*conditions, Condition("incomplete", member)]),
+    ]
 
 
-def _rejoin_with_token(situation: Situation, member: str, *, is_member: bool = False) -> str:
-    """Return the shell line by which this host gets a token from `member`, and rejoins with it."""
-    invite = _invite(situation, situation.me, is_member=is_member)
-    return while_stopped(f"ssh {member} {invite} | {_rejoin(situation, member)}")
+def _rejoin_with_token(situation: Situation, name: str, member: str, *, is_member: bool = False) -> list[HostCommand]:
+    """Return the commands that stop the host `name`, and let it rejoin with a token from `member`."""
+    return [situation.launcher.stop(name), *_admit(situation, name, member, is_member=is_member)]
 
 
-def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> str:
-    """Return the shell line on `member` that lets the stopped host `name` rejoin, and starts it."""
-    invite = _invite(situation, name, is_member=is_member)
-    return f"{invite} | ssh {name} {_rejoin(situation, member)} && ssh {name} {START}"
-
-
-def _invite(situation: Situation, name: str, *, is_member: bool) -> str:
-    """Return the command that prints a token for the host `name`."""
-    invite = f"raftcluster members replace {name} {name}" if is_member else f"raftcluster invite {name}"
+def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> list[HostCommand]:
+    """Return the commands that let the stopped host `name` rejoin through `member`, and start it."""
+    launcher = situation.launcher
+    invite = f"members replace {name} {name}" if is_member else f"invite {name}"
     if name in situation.observers and not is_member:
         invite += " --observer"
-    if source := _ip_address(situation.addresses.get(name, "")):
+    source = host_of(situation.addresses.get(name, ""))
+    if is_address(source):
         invite += f" --address {source}"
-    return invite
-
-
-def _rejoin(situation: Situation, member: str) -> str:
-    """Return the command that reads a token, and rejoins through `member`."""
-    return _with_app(situation, f"raftcluster rejoin --invited {situation.addresses.get(member, 'ADDRESS')}")
-
-
-def _ip_address(address: str) -> str:
-    """Return the host of HOST:PORT if it is an IP address, and otherwise an empty text."""
-    try:
-        return str(ipaddress.ip_address(address.rpartition(":")[0].strip("[]")))
-    except ValueError:
-        return ""
-
-
-def _with_app(situation: Situation, command: str) -> str:
-    return f"{command} --app MODULE:NAME" if situation.has_app else command
+    rejoin = f"rejoin --invited {situation.addresses.get(member, 'ADDRESS')}"
+    return [
+        launcher.run(member, invite),
+        launcher.run_offline(name, rejoin, "enter-token", "enter the token that the previous command has printed"),
+        launcher.start(name),
+    ]

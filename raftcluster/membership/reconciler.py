@@ -24,7 +24,7 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.membership import actions, endorsement
 from raftcluster.membership.actions import Action, NodeState
-from raftcluster.membership.advice import MemberStanding, to_remedy
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.audit_trail import ITSELF, attributed
 from raftcluster.membership.decisions import decide, has_majority, peers, renewal_reason
 from raftcluster.membership.destruction_recorder import DestructionRecorder
@@ -563,5 +563,5 @@ def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
         raise Removed(
             f"{node['name']} was removed from cluster {node['cluster']}",
             subject=str(node["name"]),
-            remedy=f"to be a member again, {to_remedy(stored_step(directory, node, MemberStanding.REMOVED))}",
+            remedy=f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
         )

@@ -22,7 +22,6 @@ from typing import Final
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
 from raftcluster.membership.actions import Action, NodeState, Propose, RemoveVoter
-from raftcluster.membership.advice import while_stopped
 from raftcluster.membership.generations import (
     advance,
     busy,
@@ -121,7 +120,7 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
             f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
             subject=member.name,
             remedy=f"if {member.name} has intact data, start it, and try again when it votes; "
-            f"otherwise, on {partner}: {while_stopped('raftcluster recover')}",
+            f"otherwise, stop the node of {partner}, and run raftcluster recover there",
         )
 
 

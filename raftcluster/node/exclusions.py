@@ -19,7 +19,7 @@ from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableCo
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.lifecycle.stopped_host import RECEIPTS
-from raftcluster.membership.advice import MemberStanding, to_remedy
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.stored_situation import stored_step
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
@@ -119,7 +119,7 @@ class Exclusions(Background):
         step = stored_step(
             self._directory, self._facts, MemberStanding.DAMAGED, ask=ask, has_app=self._has_app, damaged=damaged
         )
-        raise Excluded(_cause(name, reason), subject=name, remedy=to_remedy(step))
+        raise Excluded(_cause(name, reason), subject=name, remedy=step.to_remedy())
 
     def _on_excluded(self, member: str, reason: str) -> None:
         if name := self._names().get(member):

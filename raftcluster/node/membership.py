@@ -8,6 +8,7 @@ from typing import Any, Final
 from raftcluster.config.api import Config
 from raftcluster.config.rules import override
 from raftcluster.extension import RecordedFiles
+from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal.background import Background
@@ -203,6 +204,10 @@ class NodeMembership:
         elif "alone" in self.reconciler.troubles() and address_change.is_unannounced(self._facts, view):
             standings[me] = MemberStanding.MOVED
         return standings
+
+    def firewall_obstacles(self) -> list[Obstacle]:
+        """Return the rules of other programs that keep the members out. A node without a firewall knows of none."""
+        return [] if self._firewall is None else self._firewall.obstacles
 
     def prevailing(self) -> dict[str, PrevailingHost]:
         """Return the hosts to whose cluster this node gives way, by their names."""

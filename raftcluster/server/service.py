@@ -22,6 +22,7 @@ from raftcluster.internal.arguments import to_address
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.access import CONTROL, group_socket
 from raftcluster.server.call_server import CallServer, ControlServer, GroupServer, WorkerServer
@@ -92,6 +93,13 @@ class CoreService(ABC, Generic[NodeT]):
         """Open the node in the service's directory."""
 
     def __enter__(self) -> Self:
+        with noting_failure(self._path):
+            self._start()
+        forget_failure(self._path)
+        log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
+        return self
+
+    def _start(self) -> None:
         self._pid = os.getpid()
         if not self.form():
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
@@ -125,8 +133,6 @@ class CoreService(ABC, Generic[NodeT]):
                 self._supervisor.notify("READY=1")
                 starting.callback(self._supervisor.notify, "STOPPING=1")
             self._running = starting.pop_all()
-        log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
-        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -135,6 +141,8 @@ class CoreService(ABC, Generic[NodeT]):
         if os.getpid() == self._pid and not sys.is_finalizing():
             log.info("stopping")
             self._running.close()
+            if self._is_started and self.node.failure is None:  # A second start in this process may have left a note.
+                forget_failure(self._path)
 
     def form(self) -> bool:
         """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
@@ -181,6 +189,7 @@ class CoreService(ABC, Generic[NodeT]):
         end = time.monotonic() + deadline
         while not self.node.closed:
             if self.node.failure is not None:
+                note_failure(self._path, self.node.failure)
                 raise self.node.failure
             with suppress(Empty):
                 return self._stop.get(timeout=max(0, min(LOOK_SECONDS, end - time.monotonic())))

@@ -38,9 +38,4 @@ class WaitingServer(CallServer):
 
     def refusal(self, connection: ClientConnection) -> NotRunning:
         """Return the error that says what the host waits for."""
-        waiting = self._waiting().text
-        if "restore a backup" not in waiting:  # A host that was installed again does not know that it was a member.
-            waiting += (
-                "; if all hosts that had the cluster's data are gone for good, stop this one and restore a backup"
-            )
-        return NotRunning(f"this host has no node yet, and is {waiting}", subject=self.path)
+        return NotRunning(f"this host has no node yet, and is {self._waiting().text}", subject=self.path)

@@ -189,7 +189,7 @@ def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines:
         receipts = cluster.path(0) / "receipts.json"
         intact = receipts.read_bytes()
         receipts.write_text(json.dumps({"cluster_id": node.cluster_id, **evidence.to_value()}))
-        with pytest.raises(raftcluster.Excluded, match=r"raftcluster (rejoin|recover)") as caught:
+        with pytest.raises(raftcluster.Excluded, match=r"raftcluster -C \S+ rejoin") as caught:
             cluster.start(0)
         assert ("--app MODULE:NAME" in caught.value.remedy) is bool(machines)
         receipts.write_bytes(intact)

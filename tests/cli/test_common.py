@@ -72,7 +72,8 @@ def test_without_a_node_every_command_says_so(
     monkeypatch.chdir(tmp_path)
     result = CliRunner().invoke(main, given, input="name\n")
     assert result.exit_code == 7, result.output
-    assert str(tmp_path) in result.stderr and "raftcluster serve" in result.stderr
+    assert str(tmp_path) in result.stderr
+    assert ("holds no node" if words == ("status",) else f"raftcluster -C {tmp_path} serve") in result.output
     assert result.stderr.count("error: ") == 1
     assert list(tmp_path.iterdir()) == []
 

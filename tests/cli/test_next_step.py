@@ -17,7 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership import recovery_statement
 from raftcluster.membership.tables import ClusterView
-from raftcluster.status import NextStep
+from raftcluster.status import AlternativeRow, NextStep
 from tests.support.clusters import joined
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -27,6 +27,10 @@ pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 START = "systemctl start raftcluster"
 STOP = "systemctl stop raftcluster"
 RECOVER = f"{STOP} && raftcluster recover && {START}"
+
+
+def _conditions(alternative: AlternativeRow) -> list[tuple[str, str]]:
+    return [(each["code"], each["host"]) for each in alternative["conditions"]]
 
 
 class Hosts:
@@ -69,12 +73,12 @@ class Hosts:
         return answer.get("error", answer)["next_step"]
 
     def step_with(self, name: str, words: str) -> NextStep:
-        """Wait until the cause or the command of a host's next step has these words."""
+        """Wait until a host's next step has these words."""
         steps = []
 
         def has_words() -> bool:
             steps.append(step := self.step(name))
-            return step is not None and words in f"{step['cause']} {step['command']}"
+            return step is not None and words in json.dumps(step)
 
         with suppress(AssertionError):  # The error below shows the step.
             eventually(has_words)
@@ -82,6 +86,7 @@ class Hosts:
         raise AssertionError(f"the step of {name} lacks {words!r}: {steps[-1]}")
 
     def take(self, step: NextStep) -> None:
+        """Type the one line that a step has had since release 0.4."""
         for command in step["command"].split(" && "):
             host = command.split()[1] if command.startswith("ssh ") else step["host"]
             if command.endswith(START):
@@ -93,10 +98,18 @@ class Hosts:
 
     def keep_data_of(self, name: str) -> None:
         """Wait until this host offers a choice between two versions of the data, and choose its own."""
-        words = f"To keep that of {name}, run on {name}: "
-        step = self.step_with(name, words)
+        step = self.step_with(name, f'"code": "keep", "host": "{name}"')
         assert step["command"] == ""
-        self.take({**step, "host": name, "command": step["cause"].partition(words)[2]})
+        (own,) = (each for each in step["alternatives"] if _conditions(each) == [("keep", name)])
+        output = "test\n"
+        for command in own["commands"]:
+            if command["action"] in ("start", "stop"):
+                getattr(self, command["action"])(command["host"])
+            else:
+                _, *arguments = shlex.split(command["command"])
+                done = run(self.folder / command["host"], *arguments, given=output)
+                assert done.returncode == 0, done.stderr
+                output = done.stdout
 
     def _run_pipe(self, here: str, pipe: str) -> None:
         text = "test\n"  # `recover` asks for the name of the cluster.
@@ -154,15 +167,19 @@ def test_every_message_about_a_damaged_host_of_two_names_the_other_one_for_the_r
     failure = eventually(lambda: hosts["mx1"].failure)
     hosts.stop("mx1")
 
-    advice = f"on mx2: {RECOVER}"
+    advice = "on mx2: stop the node, then raftcluster recover, then start the node"
     assert isinstance(failure, Excluded)
-    assert failure.remedy == advice
-    assert advice in hosts["mx2"].status()["alarms"]["rolled-back"]
-    for command in (["status"], ["rejoin"], ["recover", "--confirm", "test"]):
+    assert failure.remedy.startswith(advice)
+    assert f"raftcluster -C {hosts.folder / 'mx2'} recover" in hosts["mx2"].status()["alarms"]["rolled-back"]
+    assert "mx2# raftcluster recover" in run(hosts.folder / "mx1", "status").stdout
+    for command in (["rejoin"], ["recover", "--confirm", "test"]):
         assert advice in run(hosts.folder / "mx1", *command).stderr
 
     hosts.take(hosts.step_with("mx2", RECOVER))
     hosts.wait_for_ok()
+    refused = run(hosts.folder / "mx1", "rejoin").stderr
+    assert "mx2 was recovered as a new cluster" in refused
+    assert "on mx2: raftcluster invite mx1" in refused
     hosts.take(hosts.step("mx1"))
     hosts.wait_for_ok()
     assert hosts["mx1"].config.get("kept") == 1
@@ -178,9 +195,10 @@ def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: 
     hosts.start("mx3")
     for name in ("mx2", "mx3"):
         step = hosts.step_with(name, "mx3 runs, and waits for mx1")
-        cause, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
-        assert cause.startswith("cause      mx1 ")
-        assert command == f"next step  on mx1: {START}"
+        cause, condition, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
+        assert cause.startswith("cause  mx1 ")
+        assert condition == "1.     if the node of mx1 is stopped:"
+        assert command == "         on mx1: start the node"
     assert hosts.view("mx2").newest == generation
     hosts.take(step)
     hosts.wait_for_ok()
@@ -239,7 +257,7 @@ def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hos
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
     hosts.put_back("mx3")
-    hosts.take(hosts.step_with("mx3", "until that only points back to mx3"))
+    hosts.take(hosts.step_with("mx3", "ssh mx1 raftcluster members replace mx3"))
     hosts.wait_for_ok()
 
 

@@ -40,10 +40,10 @@ def assert_excluded(cluster, number):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
     assert isinstance(failure, Excluded) and f"mx{number} has tables that differ" in str(failure)
     cluster.stop(number)
-    with pytest.raises(Excluded, match="raftcluster rejoin"):
+    with pytest.raises(Excluded, match=r"raftcluster -C \S+ rejoin"):
         cluster.start(number)
     others = cluster.nodes.values()
-    advice = f"on mx{number}: systemctl stop raftcluster && raftcluster rejoin"
+    advice = f"on mx{number}: stop the node, then raftcluster rejoin"
     eventually(lambda: all(advice in alarm(node, "diverged") for node in others), SECONDS, "alarms")
     for node in others:
         node.config.set("still/working", node.name, deadline=SECONDS)

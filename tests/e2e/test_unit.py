@@ -111,6 +111,24 @@ def test_systemd_does_not_wait_for_a_release_that_reports_nothing(machine: Machi
         assert unit_property(machine, "Type") == kind
 
 
+def test_status_tells_why_the_service_does_not_answer(machine: Machine) -> None:
+    def screen() -> str:
+        return machine.run(PROGRAM, "status").stdout
+
+    machine.said("kill", "-STOP", unit_property(machine, "MainPID"))
+    assert re.search("hangs.*\n1. +mx1.test# systemctl restart raftcluster", screen())
+    machine.said("systemctl", "stop", "raftcluster")
+    assert re.search("is stopped\n1. +mx1.test# systemctl start raftcluster", screen())
+
+    # The program does not even begin, so only systemd knows of the failure.
+    drop_in = "/etc/systemd/system/raftcluster.service.d/broken.conf"
+    machine.write(drop_in, "[Service]\nRestart=no\nExecStartPre=/bin/sh -c 'echo no licence; sleep 1; exit 3'\n")
+    machine.said("systemctl", "daemon-reload")
+    assert machine.run("systemctl", "start", "raftcluster").returncode
+    eventually(lambda: re.search("cannot run.*exit-code.*no licence", screen()))
+    machine.said("sh", "-c", f"rm {drop_in} && systemctl daemon-reload && systemctl start raftcluster")
+
+
 def test_a_host_with_a_roster_starts_after_its_data_directory_was_moved_away(machine: Machine) -> None:
     machine.said("systemctl", "stop", "raftcluster")
     machine.said("mv", DIRECTORY, f"{DIRECTORY}.moved")

@@ -225,7 +225,7 @@ def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_origina
         return {}
 
     eventually(lambda: "mx1 still accepts changes" in step().get("cause", "") and step()["command"])
-    assert "will be lost" in step()["cause"]
+    assert "loses the changes and held mail that exist only on mx2" in step()["cause"]
     restored = hosts.services[2].node
     with pytest.raises(Unavailable, match="mx2 accepts no changes"):
         restored.config.set("split", 1)

@@ -2,23 +2,48 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import product
 
 import pytest
 
 from raftcluster import Node, NodeHealth
+from raftcluster.cli.step_lines import step_lines
+from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.internal import limits
-from raftcluster.membership.advice import START, STOP, MemberStanding, Situation, next_step
+from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_node, of_quorum
 from raftcluster.node.alarms.first_cause import first_step
+from raftcluster.node.alarms.obstacles import LostAddress
+from raftcluster.status import AlternativeRow, NextStep
 from raftcluster.testing import Cluster
+from tests.chaos.stories.screen import missing_on_screen
 from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
 from tests.support.helpers import eventually
 
-RECOVER = "on mx1: systemctl stop raftcluster && raftcluster recover && systemctl start raftcluster"
+START = "systemctl start raftcluster"
+STOP = "systemctl stop raftcluster"
+RECOVER = f"on mx1: {STOP}, then raftcluster recover, then {START}"
+
+
+def advised(situation: Situation) -> NextStep:
+    return next_step(situation).to_value()
+
+
+def alternative_if(step: NextStep, *conditions: str) -> AlternativeRow | None:
+    """Return the alternative with exactly these conditions, each given as its code and its host."""
+    for alternative in step["alternatives"]:
+        if tuple(f"{each['code']} {each['host']}".strip() for each in alternative["conditions"]) == conditions:
+            return alternative
+    return None
+
+
+def typed(alternative: AlternativeRow) -> list[str]:
+    return [f"{each['host']}# {each['command']}" for each in alternative["commands"]]
 
 
 def sample_of(size: int) -> NodeSample:
@@ -54,6 +79,7 @@ def after_the_next_step(truth: Situation) -> Situation:
     step = next_step(replace(truth, standings={**truth.standings, **dict.fromkeys(gone, MemberStanding.SILENT)}))
     if step is None:
         return truth
+    step = step.to_value()
     while step["host"] in gone:
         step = step["if_gone"]
     host = step["host"]
@@ -64,7 +90,7 @@ def after_the_next_step(truth: Situation) -> Situation:
     if "recover" in step["command"]:
         assert host in up
         assert not Quorum(frozenset(truth.endorsers), up.union(truth.having(MemberStanding.SILENT))).has_quorum()
-        assert truth.voters == {host} or "will be lost" in step["cause"]
+        assert truth.voters == {host} or step["alternatives"][-1]["loss"]
         return Situation(host, {host: MemberStanding.UP}, {host}, {host})
     leaving = host if "rejoin" in step["command"] else step["command"].removeprefix("raftcluster members remove ")
     quorum = Quorum(frozenset(truth.voters), up)
@@ -79,9 +105,14 @@ def after_the_next_step(truth: Situation) -> Situation:
 
 def test_the_only_voter_replaces_a_forked_observer_because_it_cannot_be_recovered() -> None:
     standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
-    cause = next_step(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"]))["cause"]
-    assert "raftcluster members replace web web | ssh web raftcluster rejoin --invited" in cause
-    assert "raftcluster recover" not in cause
+    keep = alternative_if(advised(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")
+    assert typed(keep) == [
+        f"web# {STOP}",
+        "mx1# raftcluster members replace web web",
+        "web# raftcluster rejoin --invited ADDRESS",
+        f"web# {START}",
+    ]
+    assert keep["loss"]["hosts"] == ["web"]
 
 
 @pytest.mark.parametrize(("silent", "may_be_removed"), [(["mx2"], False), (["mx2", "mx3"], True)])
@@ -89,74 +120,77 @@ def test_a_host_that_a_silent_majority_may_have_removed_names_the_way_back(
     silent: list[str], may_be_removed: bool
 ) -> None:
     standings = {"mx1": MemberStanding.UP, **dict.fromkeys(silent, MemberStanding.SILENT)}
-    cause = next_step(Situation("mx1", standings, standings, standings))["cause"]
-    assert ("raftcluster rejoin --invited" in cause) == may_be_removed
+    way_back = alternative_if(
+        advised(Situation("mx1", standings, standings, standings)), "unlisted mx2", "complete mx2"
+    )
+    assert (way_back is not None) == may_be_removed
 
 
 def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
     situation = Situation("mx2", standings, standings, standings)
-    step = next_step(situation)
+    step = advised(situation)
     assert (step["host"], step["command"]) == ("mx3", START)
-    assert "rejoin --invited" in next_step(situation.supposing("mx3", MemberStanding.UP))["command"]
+    assert "rejoin --invited" in advised(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
 def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_gone() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
-    step = next_step(Situation("mx3", standings, standings, standings))
+    step = advised(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
         assert step["host"] == member
         assert "raftcluster invite mx3 | ssh mx3 raftcluster rejoin --invited" in step["command"]
         step = step["if_gone"]
-    assert "restore a backup" in step["cause"]
+    assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
 
 
 def test_the_choice_of_a_minority_moves_every_running_member_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
-    cause = next_step(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))["cause"]
-    command = cause.partition("To keep that of mx1")[2]
+    step = advised(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
+    commands = typed(alternative_if(step, "keep mx1"))
     for name in ("mx2", "mx3", "web"):
-        places = [command.index(f"ssh {name} {each}") for each in (STOP, "raftcluster rejoin", START)]
+        places = [commands.index(f"{name}# {each}") for each in (STOP, "raftcluster rejoin --invited ADDRESS", START)]
         assert places == sorted(places)
 
 
 def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
     alarms = [ClusterAlarm("quarantine-former", name, f"on {name}: old mail") for name in ("mx2", "mx3")]
     step = first_step(sample_of(3).situation(()), alarms)
-    assert (step["host"], step["cause"]) == ("mx2", "on mx2: old mail; do the same for mx3")
+    assert (step.host, step.cause) == ("mx2", "on mx2: old mail")
+    assert [each.host for each in step.alternatives[0].commands] == ["mx2", "mx3"]
 
 
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
 def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: MemberStanding) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
-    step = next_step(Situation("mx2", standings, standings, standings))
+    step = advised(Situation("mx2", standings, standings, standings))
     assert (step["host"], step["command"]) == ("mx1", "")
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
 def test_a_partner_with_an_unknown_key_is_not_replaced_without_its_endorsement() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED}
-    step = next_step(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
+    step = advised(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
     assert step["command"] == f"ssh mx2 {STOP} && {STOP} && raftcluster recover && {START}"
 
 
 def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED, "mx3": MemberStanding.UP}
-    step = next_step(Situation("mx1", standings, standings, standings))
+    step = advised(Situation("mx1", standings, standings, standings))
     assert step["host"] == "mx2"
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
 def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
-    step = next_step(Situation("mx2", standings, standings, standings))["if_gone"]
-    assert "there does not list mx2" in step["cause"]
+    step = advised(Situation("mx2", standings, standings, standings))
+    assert alternative_if(step, "gone mx1", "unlisted mx3", "complete mx3")
 
 
 def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
-        assert next_step(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
+        assert advised(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
 
 
 def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> None:
@@ -167,51 +201,53 @@ def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> No
 
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
-    step = next_step(sample.situation(["id2"]))["if_gone"]
-    assert "if a further host has joined the recovered cluster" in step["cause"]
+    step = advised(sample.situation(["id2"]))
+    assert "mx1# raftcluster recover" in typed(alternative_if(step, "gone mx2", "no-later-host mx1"))
+    rejoin = alternative_if(step, "gone mx2", "later-host mx1", "complete MEMBER")
+    assert "MEMBER# raftcluster invite mx1" in typed(rejoin)
 
 
 def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not_recovered() -> None:
     sample = NodeSample("mx2", {}, voters=(), leader=None, links={}, peers={"id1": "mx1"})
-    step = next_step(sample.situation(()))
+    step = advised(sample.situation(()))
     assert (step["host"], step["command"]) == ("mx1", START)
-    assert "does not list mx2, run on mx2" in step["cause"]
-    assert "restore a backup" in step["if_gone"]["cause"]
+    assert "mx1# raftcluster invite mx2" in typed(alternative_if(step, "unlisted mx1", "complete mx1"))
+    assert alternative_if(step, "gone mx1", "no-member")["commands"][0]["action"] == "restore"
 
 
 def test_a_host_that_is_still_joining_follows_a_recovery() -> None:
     sample = NodeSample("mx2", {}, {"id1"}, leader=None, links={}, joining={"id2": "mx2"}, peers={"id1": "mx1"})
-    step = next_step(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
+    step = advised(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
     assert "ssh mx1 raftcluster invite mx2" in step["command"]
 
 
 def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
-    assert "must wait until mx2 can take part" in first_step(sample_of(1).situation(()), alarms, ["mx2"])["cause"]
+    assert alternative_if(first_step(sample_of(1).situation(()), alarms, ["mx2"]).to_value(), "joined mx2")
 
 
 def test_a_silent_observer_is_tried_before_a_recovery() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.GONE}
     observers = dict.fromkeys(["web1", "web2"], MemberStanding.SILENT)
-    step = next_step(Situation("mx1", voters | observers, voters, voters, observers))
+    step = advised(Situation("mx1", voters | observers, voters, voters, observers))
     assert (step["host"], step["command"]) == ("web1", START)
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
 def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
-    assert remedies(sample_of(3), "id3")["member-down"].endswith("raftcluster members remove mx3")
+    assert "on mx1: raftcluster members remove mx3" in remedies(sample_of(3), "id3")["member-down"]
 
 
 @pytest.mark.parametrize(("size", "down"), [(2, ["id2"]), (3, ["id2", "id3"]), (4, ["id3", "id4"])])
 def test_without_a_quorum_only_recover_is_advised(size: int, down: list[str]) -> None:
     found = remedies(sample_of(size), *down)
     assert "members remove" not in found["member-down"]
-    assert found["no-quorum"].endswith(RECOVER)
+    assert RECOVER in found["no-quorum"]
 
 
 def test_one_of_two_that_is_down_without_a_vote_cannot_be_removed_either() -> None:
     found = remedies(replace(sample_of(2), voters={"id1"}), "id2")
-    assert found["member-down"].endswith(RECOVER)
+    assert RECOVER in found["member-down"]
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -230,7 +266,7 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
                 eventually(lambda: "other tables: rows" in remedy(each, "member-down"))  # noqa: B023
                 eventually(lambda: "other tables: rows" in remedy(each, "no-quorum"))  # noqa: B023
             cluster.kill(0)
-            eventually(lambda: "raftcluster recover" in remedy(node, "no-quorum"))
+            eventually(lambda: " recover --app MODULE:NAME" in remedy(node, "no-quorum"))
         cluster.start(0)
         cluster.start(1)
 
@@ -243,16 +279,101 @@ def test_a_trouble_that_names_only_its_cause_gets_a_remedy(code: str, advice: st
 
 def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
     standings = {"arb": MemberStanding.UP, "mx1": MemberStanding.SILENT, "mx2": MemberStanding.FOREIGN}
-    step = next_step(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
-    assert step["command"] == "" and "Choose the data to keep" in step["cause"]
+    step = advised(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
+    assert step["command"] == ""
+    assert alternative_if(step, "keep mx2")
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
 def test_a_host_that_may_have_the_later_data_names_the_loss_before_it_rejoins() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx3": MemberStanding.SILENT, "mx4": MemberStanding.UP}
-    assert "that mx3 lacks will be lost" in next_step(Situation("mx4", standings, standings, standings))["cause"]
+    step = advised(Situation("mx4", standings, standings, standings))
+    assert alternative_if(step, "unlisted mx3", "complete mx3")["loss"]["hosts"] == ["mx4"]
 
 
 def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
-    assert "a host that mx3 does not list" in next_step(Situation("mx3", standings, standings, standings))["cause"]
+    step = advised(Situation("mx3", standings, standings, standings))
+    assert "mx3# raftcluster recover" in typed(alternative_if(step, "no-later-host mx3"))
+    assert alternative_if(step, "later-host mx3")["loss"] is None
+
+
+ELSEWHERE = [each for each in MemberStanding if each not in (MemberStanding.REMOVED, MemberStanding.MOVED)]
+HERE = [MemberStanding[name] for name in ("UP", "FULL", "DAMAGED", "UNACCEPTED", "REMOVED", "MOVED")]
+
+
+def situations() -> Iterator[Situation]:
+    """Yield every situation of three voters in which a member is missing."""
+    addresses = {f"mx{number}": f"192.0.2.{number}:9777" for number in (1, 2, 3)}
+    for fates in product(HERE, ELSEWHERE, ELSEWHERE):
+        if set(fates) != {MemberStanding.UP}:
+            yield Situation("mx1", dict(zip(addresses, fates, strict=True)), addresses, addresses, addresses=addresses)
+
+
+def test_every_step_has_one_sentence_short_commands_and_the_harmless_alternatives_first() -> None:
+    for situation in situations():
+        step = advised(situation)
+        assert not re.search(r"\. |;|raftcluster", step["cause"]), step["cause"]
+        has_loss = [each["loss"] is not None for each in step["alternatives"]]
+        assert has_loss == sorted(has_loss), situation
+        for command in (command for each in step["alternatives"] for command in each["commands"]):
+            assert command["command"] or command["text"]
+            assert not re.search("&&|[|]|ssh ", command["command"]), command
+        assert missing_on_screen(step, "\n".join(step_lines(step))) == ""
+
+
+def test_every_alternative_that_gives_up_a_cluster_names_its_loss() -> None:
+    for situation in situations():
+        for alternative in advised(situation)["alternatives"]:
+            if any(line.endswith("recover") or "members remove" in line for line in typed(alternative)):
+                assert alternative["loss"], situation
+
+
+def test_the_screen_shows_the_step_of_a_node_of_release_0_4() -> None:
+    remove = NextStep(
+        cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
+    )
+    assert step_lines(NextStep(cause="mx3 is down", host="mx3", command=START, if_gone=remove)) == [
+        "cause  mx3 is down",
+        f"1.     mx3# {START}",
+        "2.     if mx3 or its data is lost for good:",
+        "         mx1# raftcluster members remove mx3  # mx3 is gone; mail is lost",
+        "",
+    ]
+
+
+OPEN_PORT = "nft insert rule inet filter input tcp dport 9777 accept"
+KNOWN_CAUSES = {
+    "firewall-foreign": {"firewall_obstacles": [Obstacle("inet", "filter", "input", "it drops", OPEN_PORT, True)]},
+    "lookup": {"unresolved": {"mx2.example.org": "mx2"}},
+    "address-changed": {"lost_address": LostAddress(("192.0.2.1", 9777), "192.0.2.1", "192.0.2.31")},
+}
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("code", KNOWN_CAUSES)
+def test_a_known_harmless_cause_comes_first_and_nothing_irreversible_is_offered(code: str, size: int) -> None:
+    sample = replace(sample_of(size), peers={"id2": "mx2"}, **KNOWN_CAUSES[code])
+    alarms = [each.alarm for each in of_quorum(sample, ["id2"], ())]
+    step = first_step(sample.situation(["id2"]), alarms).to_value()
+    assert (step["code"], step["host"], step["if_gone"]) == (code, "mx1", None)
+    assert not any(each["loss"] for each in step["alternatives"])
+    assert not any(re.search("recover|rejoin|remove", each.remedy) for each in alarms)
+
+
+def test_a_name_that_is_missing_explains_only_the_absence_of_its_own_member() -> None:
+    sample = replace(sample_of(3), peers={"id2": "mx2", "id3": "mx3"}, **KNOWN_CAUSES["lookup"])
+    assert advised(sample.situation(["id3"]))["code"] == "member-silent"
+
+
+def test_a_lost_address_explains_an_alarm_even_while_the_links_last() -> None:
+    sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
+    alarms = [ClusterAlarm("quarantine-copies", "mx2", "held messages left to fetch")]
+    assert first_step(sample.situation(()), alarms).code == "address-changed"
+    assert first_step(replace(sample, peers={}).situation(()), alarms).code == "quarantine-copies"
+
+
+def test_the_known_cause_of_another_host_comes_before_a_guess() -> None:
+    alarms = [ClusterAlarm("member-down", "mx3", "mx3 is down"), ClusterAlarm("firewall-foreign", "mx2", "it drops")]
+    step = first_step(sample_of(3).situation(["id3"]), alarms)
+    assert (step.code, step.host, step.if_gone) == ("firewall-foreign", "mx2", None)

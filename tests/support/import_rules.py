@@ -87,10 +87,12 @@ CLI_IMPORTS = (
     "raftcluster.errors",
     "raftcluster.extension",
     "raftcluster.internal.arguments",
+    "raftcluster.internal.launcher",
     "raftcluster.internal.limits",
     "raftcluster.internal.progress",
     "raftcluster.internal.variables",
     "raftcluster.lifecycle.forming.known_clusters",
+    "raftcluster.lifecycle.last_failure",
     "raftcluster.lifecycle.service_file",
     "raftcluster.lifecycle.stopped_host",
     "raftcluster.lifecycle.teardown_watch",
@@ -103,9 +105,9 @@ CLI_IMPORTS = (
 )
 """The command line uses the public API only, the limits of what it reads, and the escaping of what mail says.
 
-It also asks the library why a node does not run, and knows the types of a client's results and errors. About Postfix
-it prints more than the public calls return. The library follows a teardown for it, and decides which held mail an
-act on many messages takes, and whether a message is intact.
+It also asks the library why a node does not run and how it is started, and knows the types of a client's results and
+errors. About Postfix it prints more than the public calls return. The library follows a teardown for it, and decides
+which held mail an act on many messages takes, and whether a message is intact.
 """
 
 STATE_MACHINES = {

@@ -37,8 +37,9 @@ class Obstacle:
     chain: str
     why: str
     remedy: str
-    """A command for a root shell."""
     is_certain: bool
+    is_command: bool = True
+    """This is True if the `remedy` is a command for a root shell, and False if it is advice in words."""
 
     def __str__(self) -> str:
         purpose = "to let the other nodes in" if self.is_certain else "if other nodes cannot connect"
@@ -82,8 +83,9 @@ def obstacles(
         else:
             why = f"a rule there says drop for tcp port {port}"
         siblings = {other[2] for other in chains if other[:2] == key[:2]}
-        remedy = _opening_command(key, tables[family, table], siblings, port)
-        found.append(Obstacle(family, table, name, why, remedy, is_certain))
+        command = _opening_command(key, tables[family, table], siblings, port)
+        remedy = command or _opening_advice(table, port)
+        found.append(Obstacle(family, table, name, why, remedy, is_certain, is_command=bool(command)))
     if not versions and all(each.family == "ip6" for each in found if each.is_certain):
         # Many hosts close IPv6 altogether because they do not use it.
         return [replace(each, is_certain=False) for each in found]
@@ -91,10 +93,13 @@ def obstacles(
 
 
 def _opening_command(key: ChainKey, table: Json, siblings: Collection[str], port: int) -> str:
-    """The command that accepts `port` in a chain. `siblings` are the names of all chains in its table."""
+    """Return the command that accepts `port` in a chain, or "" if there is none.
+
+    `siblings` are the names of all chains in its table.
+    """
     family, table_name, name = key
     if is_node_table(table_name):
-        return "give each node of this host a port of its own (serve --listen)"
+        return ""
     # INPUT_ZONES is a chain of firewalld with its iptables backend.
     if table_name == "firewalld" or "INPUT_ZONES" in siblings:
         return f"firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"
@@ -103,8 +108,15 @@ def _opening_command(key: ChainKey, table: Json, siblings: Collection[str], port
         return f"ufw allow {port}/tcp"
     # nft 1.0.6 garbles the names of flags. Any but `dormant` means an owner, and a dormant table drops nothing.
     if flags(table):
-        return f"open TCP port {port} in the program that owns the table, nft may not change it"
+        return ""
     if family in _IPTABLES and table_name in _IPTABLES_TABLES and name == "INPUT":
         option = "" if table_name == "filter" else f"-t {table_name} "
         return f"{_IPTABLES[family]} {option}-I INPUT -p tcp --dport {port} -j ACCEPT"
     return f"nft insert rule {family} {table_name} {name} tcp dport {port} accept"
+
+
+def _opening_advice(table_name: str, port: int) -> str:
+    """Return how to open `port` in a table that no command may change."""
+    if is_node_table(table_name):
+        return "give each node of this host a port of its own (serve --listen)"
+    return f"open TCP port {port} in the program that owns the table, nft may not change it"

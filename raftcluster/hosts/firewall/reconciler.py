@@ -100,6 +100,8 @@ class FirewallReconciler(Background):
         """The rules of a table that `prepare` has created, until `look` succeeds."""
         self._troubles: dict[str, str] = {}
         self._state: dict[str, Any] = {}
+        self.obstacles: list[Obstacle] = []
+        """These chains of other programs are certain to keep the members out."""
 
     def prepare(self, members: Mapping[str, str]) -> None:
         """Create the table unless it exists, before the node listens. Does not wait for name servers."""
@@ -147,7 +149,8 @@ class FirewallReconciler(Background):
             except Refusal as error:
                 self._fail(error)
                 return
-            blocking = "; ".join(str(each) for each in foreign if each.is_certain)
+            self.obstacles = [each for each in foreign if each.is_certain]
+            blocking = "; ".join(map(str, self.obstacles))
             self._troubles = {"firewall-foreign": blocking} if blocking else {}
             self._state = {
                 "table": self.table,
@@ -212,6 +215,7 @@ class FirewallReconciler(Background):
             log.error("%s", text)
             self._note("firewall-failed", table=self.table, reason=str(error))
         self._troubles = {"firewall": text}
+        self.obstacles = []
 
     def _stored(self) -> MemberAddresses:
         file = self._directory.path / FILE

@@ -20,10 +20,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.hosts.script_files import read_script
+from raftcluster.internal.launcher import DIRECTORY as DIRECTORY
+from raftcluster.internal.launcher import LOG as LOG
 from raftcluster.internal.volumes import SYSTEM_NAMES
 
 PREFIX: Final = "/opt/raftcluster"
-DIRECTORY: Final = "/var/lib/raftcluster"
 FILES: Final = "/var/lib/raftcluster-files"
 """The folder of `serve --files`. It has one name on all hosts, so that they can have one main.cf."""
 MARKS: Final = "/var/lib/raftcluster-marks"
@@ -33,8 +34,6 @@ UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
 """Sets the variables of `serve`, and its options in RAFTCLUSTER_OPTIONS."""
 COMMAND: Final = "/usr/local/bin/raftcluster"
-LOG: Final = "/var/log/raftcluster.log"
-"""The output of a node without a supervisor."""
 _OURS: Final = "# Written by raftcluster push; what is changed here is lost at the next one."
 KEEP_FILES: Final = read_script("keep_files.sh", FILES=FILES).rstrip()
 """This step is part of each removal of the program.

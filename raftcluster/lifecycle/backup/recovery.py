@@ -40,7 +40,7 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import MemberStanding, to_remedy
+from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
 from raftcluster.membership.keystore import Keystore, StoredTrust
@@ -444,7 +444,7 @@ def _check_quorum_lost(
     alive = answering.keys() & voters
     if _is_majority(alive | {node["node_id"]}, voters):
         step = step_instead_of_start(directory, node)
-        instead = "start this node instead" if step is None else f"instead, {to_remedy(step)}"
+        instead = "start this node instead" if step is None else f"instead, {step.to_remedy()}"
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",

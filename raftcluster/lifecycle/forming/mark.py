@@ -10,13 +10,13 @@ import hashlib
 import json
 import logging
 import os
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.volumes import mount_points
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
 log = logging.getLogger("raftcluster.forming")
@@ -117,11 +117,16 @@ class Mark:
             f"member, or restore a backup on one host; to found an empty cluster, delete {self.file} there)"
         )
 
+    def unmounted_volume(self) -> str:
+        """Return the mount point of the volume that had the member's data if it is not mounted, and otherwise ""."""
+        volume = str((self._read() or {}).get("volume") or "")
+        mounted = mount_points()
+        return volume if mounted and volume not in mounted else ""
+
     def reason_not_to_join(self) -> str:
         """Return why this host must not replace its former member, or "" if it may."""
-        volume = (self._read() or {}).get("volume")
-        mounted = _mount_points()
-        if not volume or not mounted or volume in mounted:
+        volume = self.unmounted_volume()
+        if not volume:
             return ""
         return (
             f"its data was on a volume at {volume}, which is not mounted "
@@ -138,14 +143,5 @@ class Mark:
     def _volume(self) -> str:
         """Return the mount point of the file system that has the directory, or "" if that is unknown."""
         real = self._directory.resolve()
-        mounted = _mount_points()
+        mounted = mount_points()
         return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")
-
-
-def _mount_points() -> list[str]:
-    """Return the mount points, from proc_pid_mountinfo(5). Unlike `os.path.ismount`, that knows bind mounts."""
-    lines: list[bytes] = []
-    with suppress(OSError):
-        lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    escaped = [line.split(b" ")[4] for line in lines]
-    return [os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), each)) for each in escaped]

@@ -3,49 +3,92 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Final
 
-from raftcluster.membership.advice import START, Situation, new_step, next_step
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step
+from raftcluster.membership.advice import Situation, look_at, next_step
 from raftcluster.node.alarms.alarm import ClusterAlarm
-from raftcluster.status import NextStep
 
 _CONSEQUENCES: Final = (
     "catching-up no-leader no-quorum alone member-down one-copy degraded checks-late not-ready".split()
 )
 """These alarms may follow from any other, and from those that stand before them."""
-_COMMANDS: Final = {
-    "background": "systemctl restart raftcluster",
-    "certificate-expiring": "raftcluster certs rotate",
-    "postfix": "raftcluster postfix check",
-    "tables-differ": "raftcluster verify",
-    "training": "raftcluster greylist settings training=false",
+_OBSTACLES: Final = ("firewall-foreign", "lookup")
+"""These alarms explain why a member is missing, on whichever host they are raised."""
+_NEEDING_ALL_MEMBERS: Final = ("certificate-expiring", "quarantine-copies", "tables-differ")
+"""The commands that end these alarms may be refused while a member is still joining."""
+_ARGUMENTS: Final = {
+    "certificate-expiring": "certs rotate",
+    "postfix": "postfix check",
+    "tables-differ": "verify",
+    "training": "greylist settings training=false",
 }
-"""Maps an alarm to the command that comes next, once all members are up. Other alarms need a repair, or only time."""
+"""Maps an alarm to the arguments of the command that comes next. Other alarms need a repair, or only time."""
 
 
 def first_step(
     situation: Situation, alarms: Sequence[ClusterAlarm], joining: Collection[str] = (), absent: Collection[str] = ()
-) -> NextStep:
-    """Return the next step, given at least one alarm. Missing members come first, because most commands need them.
+) -> Step:
+    """Return the next step, given at least one alarm.
+
+    A known obstacle comes first. Missing members come next, because most commands need them.
 
     `joining` has the names of the members that have not reported their features yet. `absent` has those of the voters
     on the roster that are no members, and do not ask to join.
     """
+    if situation.obstacle is not None:  # Even while all links last, it keeps out new connections, as for held mail.
+        return situation.obstacle
     if step := next_step(situation):
-        return step
+        return _obstacle_elsewhere(situation, alarms) or step
     if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=_rank)
+    if alarm.code == "forming" and absent:
+        return _complete_roster(situation, sorted(absent))
+
     host = alarm.subject if alarm.subject in situation.standings else situation.me
-    cause = str(alarm)
-    if joining and alarm.code not in _CONSEQUENCES:
-        cause += f"; a command that needs all members must wait until {' and '.join(sorted(joining))} can take part"
     subjects = {each.subject for each in alarms if each.code == alarm.code}
-    if others := sorted(subjects.intersection(situation.standings) - {host}):
-        cause += f"; do the same for {', '.join(others)}"
-    step = new_step(cause, host, _COMMANDS.get(alarm.code, ""))
-    return new_step(cause, min(absent), START, if_gone=step) if absent and alarm.code == "forming" else step
+    others = sorted(subjects.intersection(situation.standings) - {host})
+    commands = [command for each in (host, *others) for command in _commands_for(situation, alarm, each)]
+    alternative = Alternative(commands)
+    if alarm.code in _NEEDING_ALL_MEMBERS:
+        alternative = replace(alternative, conditions=[Condition("joined", name) for name in sorted(joining)])
+    return Step(alarm.code, alarm.text, host, [alternative])
 
 
 def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
     return _CONSEQUENCES.index(alarm.code) if alarm.code in _CONSEQUENCES else -1, alarm.urgency
+
+
+def _obstacle_elsewhere(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
+    """Return the step to another host whose alarm explains a missing member, or None if there is no such alarm."""
+    for alarm in sorted(alarms):
+        if alarm.code in _OBSTACLES and alarm.subject != situation.me:
+            return Step(alarm.code, alarm.text, alarm.subject, [Alternative([look_at(alarm.subject)])])
+    return None
+
+
+def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[HostCommand]:
+    """Return what ends an alarm on one of the hosts that have it."""
+    if alarm.code == "background":
+        repair = HostCommand(host, "repair", "correct what the cause names, or else report it as a defect")
+        return [repair, situation.launcher.restart(host)]
+    if alarm.code in _ARGUMENTS:
+        return [situation.launcher.run(host, _ARGUMENTS[alarm.code])]
+    return [HostCommand(host, "repair", alarm.remedy or "do what the cause asks for")]
+
+
+def _complete_roster(situation: Situation, absent: Sequence[str]) -> Step:
+    """Return the step for a cluster that lacks the `absent` voters of its roster."""
+    me = situation.me
+    name, *others = absent
+    cause = f"the cluster is not formed yet, because {name} is on the list of peers, but does not ask to join"
+    alternatives = [
+        Alternative([situation.launcher.start(name)], [Condition("stopped", name)]),
+        Alternative([look_at(name)], [Condition("not-stopped", name)]),
+    ]
+    alternatives += [Alternative([situation.launcher.start(each)], [Condition("stopped", each)]) for each in others]
+    shorten = HostCommand(me, "roster", f"take {name} off the list of peers on all hosts, and restart them")
+    if_gone = Step("forming", f"{name} is gone for good", me, [Alternative([shorten], [Condition("retired", name)])])
+    return Step("forming", cause, name, alternatives, if_gone)

@@ -100,7 +100,7 @@ class AlarmMonitor(Background):
         """These changes were published, and the ledger has yet to learn of it."""
         self._stepped_at = time.monotonic()
         """The last step that ran to its end began at this time."""
-        self._looked_up = time.monotonic()
+        self._looked_up = -math.inf
         self._jobs: dict[str, BackgroundTask] = {}
         """Holds the last thread of each kind of work that may wait."""
         rollback_detector.handlers["alarms"] = self._on_message
@@ -154,7 +154,7 @@ class AlarmMonitor(Background):
             return None
         sample = self._sampler.sample()
         situation = sample.situation(sample.unlinked - self._tracker.reached, self._tracker.full)
-        return first_step(situation, alarms, sample.joining.values(), sample.absent)
+        return first_step(situation, alarms, sample.joining.values(), sample.absent).to_value()
 
     def lately_linked(self) -> set[str]:
         """Return the ids of the peers that have had a link too recently to count as down."""

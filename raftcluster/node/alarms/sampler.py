@@ -11,12 +11,14 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
+from raftcluster.internal.launcher import Launcher
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.tables import ClusterTables, ClusterView
 from raftcluster.node.alarms.busy_threads import BusyThreads
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.alarms.log_ends import LogEnds
+from raftcluster.node.alarms.own_address import OwnAddress
 from raftcluster.node.alarms.state_age import StateAge
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.membership import NodeMembership
@@ -44,9 +46,10 @@ class NodeSampler:
         extensions: Extensions,
         membership: NodeMembership,
         troubles: Callable[[], Mapping[str, str]],
+        own_address: OwnAddress,
+        launcher: Launcher,
         *,
         has_mail: bool,
-        has_app: bool,
     ) -> None:
         """`troubles` returns the alarms of the node's parts, by their codes."""
         self._host = host
@@ -58,7 +61,8 @@ class NodeSampler:
         self._busy_threads = busy_threads
         self._extensions = extensions
         self._has_mail = has_mail
-        self._has_app = has_app
+        self._own_address = own_address
+        self._launcher = launcher
         self._view: ClusterView | None = None
         """This is the cluster as it was read last. It is read again when its revision changes."""
         self._state_age = StateAge()
@@ -94,6 +98,7 @@ class NodeSampler:
             host, _ = peer.address
             members[host] = peer.label
         self._unresolved = {host: name for host, name in members.items() if not sockets.addresses(host)}
+        self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
 
     def _certificate_days(self, view: ClusterView) -> float | None:
         """Return the calendar days until the first certificate expires, or None if there are no certificates yet."""
@@ -150,7 +155,9 @@ class NodeSampler:
             is_fetching=replica.is_fetching,
             cluster_alarms=self._extensions.cluster_alarms,
             has_mail=self._has_mail,
-            has_app=self._has_app,
+            launcher=self._launcher,
+            firewall_obstacles=self._membership.firewall_obstacles(),
+            lost_address=self._own_address.lost,
             observers=observers,
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),

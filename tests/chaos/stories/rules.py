@@ -1,4 +1,4 @@
-"""The four rules that every story must keep."""
+"""The rules that every story must keep."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from enum import Enum
 
 
 class Rule(Enum):
-    SURVIVAL = "What was acknowledged, and lies on a member that answers, survives unless its loss was confirmed."
+    SURVIVAL = "What was acknowledged, and lies on a member that answers, survives unless its loss was unavoidable."
     ONE_HISTORY = "Two hosts that can reach each other do not both go on accepting changes for different histories."
-    ADVICE = "Advice is never refused, and leads to OK within five steps."
+    ADVICE = "Advice is never refused, and leads to OK within a few steps."
+    SCREEN = "The screen of `status` shows what its JSON has."
+    KNOWN_CAUSE = "No loss is offered while a harmless cause that the host can know explains the fault."
     TRUE_OK = "A host that says OK has the data, accepts changes, and has its checks decided."
 
 

@@ -1,0 +1,52 @@
+"""Shows the next step as numbered lines. They have exactly what `status --json` has under `next_step`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from raftcluster.status import AlternativeRow, CommandRow, ConditionRow, NextStep
+
+_INDENT = " " * 7
+
+
+def step_lines(step: NextStep) -> list[str]:
+    """Return the lines of a step, followed by an empty one."""
+    lines = [f"cause  {step['cause']}"]
+    for number, alternative in enumerate(step.get("alternatives") or _alternatives_of_0_4(step), 1):
+        first, *others = _alternative_lines(alternative)
+        lines.append(f"{number}.".ljust(len(_INDENT)) + first)
+        lines += [_INDENT + line for line in others]
+    return [*lines, ""]
+
+
+def _alternative_lines(alternative: AlternativeRow) -> Iterator[str]:
+    indent = ""
+    if conditions := alternative["conditions"]:
+        yield f"if {', and '.join(each['text'] for each in conditions)}:"
+        indent = "  "
+    for command in alternative["commands"]:
+        yield indent + _command_line(command)
+    if loss := alternative["loss"]:
+        yield f"{indent}this loses {loss['text']}"
+
+
+def _command_line(command: CommandRow) -> str:
+    """Return a shell line after the prompt of its host, as the manual writes it, or else the words."""
+    if not command["command"]:
+        return f"on {command['host']}: {command['text']}"
+    comment = f"  # {command['text']}" if command["text"] else ""
+    return f"{command['host']}# {command['command']}{comment}"
+
+
+def _alternatives_of_0_4(step: NextStep, conditions: Sequence[ConditionRow] = ()) -> list[AlternativeRow]:
+    """Return the step of a node that runs release 0.4 as alternatives. Its causes name the losses in words."""
+    host = step["host"]
+    text = step["cause"] if conditions else ""
+    command = CommandRow(host=host, action="run", text=text, command=step["command"])
+    alternatives = []
+    if command["command"] or text:
+        alternatives.append(AlternativeRow(conditions=list(conditions), commands=[command], loss=None))
+    if step["if_gone"] is not None:
+        gone = ConditionRow(code="gone", host=host, text=f"{host} or its data is lost for good")
+        alternatives += _alternatives_of_0_4(step["if_gone"], [*conditions, gone])
+    return alternatives

@@ -1,0 +1,172 @@
+"""Knows how this host runs its node. Every message that says how to start, stop or restart a node asks this module."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from raftcluster.internal.steps import HostCommand
+from raftcluster.status import StepAction
+
+DIRECTORY: Final = "/var/lib/raftcluster"
+"""This is the data directory of the service, and of a command without -C."""
+LOG: Final = "/var/log/raftcluster.log"
+"""This file has the output of a node that a push has started on a host without systemd."""
+UNIT: Final = "raftcluster.service"
+SOME_APP: Final = "MODULE:NAME"
+"""This stands for the value of --app where that is needed, but not known."""
+BOOTED_WITH_SYSTEMD: Final = "/run/systemd/system"
+"""This folder exists if systemd runs; see sd_booted(3)."""
+UNIT_FOLDERS: Final = (
+    "/etc/systemd/system",
+    BOOTED_WITH_SYSTEMD,
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+)
+"""systemd takes a unit from the first of these folders that has it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """Makes the commands for the node of this host, and for those of other hosts.
+
+    The default is a host with the systemd service. If this host has that service, other hosts are taken to have it,
+    too. Otherwise nothing is known of them, and a command says only in words that their node is to be started.
+    """
+
+    me: str = ""
+    """This is the name of this host's node."""
+    directory: str = DIRECTORY
+    has_service: bool = True
+    own_start: str = ""
+    """Without the service, this shell line starts this host's node. It is empty for a node inside a program."""
+    app: str = ""
+    """Commands that work on the data directory need this value of --app, unless it is empty."""
+
+    @classmethod
+    def find(cls, directory: str | os.PathLike[str], me: str = "", *, app: str = "") -> Launcher:
+        """Find out how the node in `directory` is run."""
+        path = os.path.abspath(directory)
+        if _has_service(path):
+            return cls(me, path, app=app)
+        if script := _supervise_script(path):
+            start = f"setsid {script} </dev/null >>{LOG} 2>&1 &"
+        elif app == SOME_APP:  # The node has classes of a program, which may have opened it itself.
+            start = ""
+        else:
+            start = f"raftcluster -C {shlex.quote(path)} serve{_app_option(app)}"
+        return cls(me, path, has_service=False, own_start=start, app=app)
+
+    def start(self, host: str) -> HostCommand:
+        """Return the command that starts the node of a host."""
+        if self.has_service or host != self.me:
+            return self._control(host, "start")
+        if self.own_start:
+            text = "with the options and variables that it has had before"
+        else:
+            text = "start the program that runs the node"
+        return self._control(host, "start")._replace(text=text, line=self.own_start)
+
+    def stop(self, host: str) -> HostCommand:
+        """Return the command that stops the node of a host."""
+        return self._control(host, "stop")
+
+    def restart(self, host: str) -> HostCommand:
+        """Return the command that restarts the node of a host, even if it hangs."""
+        return self._control(host, "restart")
+
+    def run(self, host: str, arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
+        """Return the command `raftcluster` with these arguments."""
+        usual = f"raftcluster {arguments}"
+        line = usual
+        if host == self.me and self.directory != DIRECTORY:
+            line = f"raftcluster -C {shlex.quote(self.directory)} {arguments}"
+        return HostCommand(host, action, text, line, usual)
+
+    def run_offline(self, host: str, arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
+        """Return a command that opens the data directory itself, and so needs the program's own classes."""
+        return self.run(host, arguments + _app_option(self.app), action, text)
+
+    def while_stopped(self, host: str, arguments: str) -> list[HostCommand]:
+        """Return the commands that stop a node, run `raftcluster` with these arguments, and start the node again."""
+        return [self.stop(host), self.run_offline(host, arguments), self.start(host)]
+
+    def how_to(self, action: StepAction) -> str:
+        """Return the words that ask for a "start" or "restart" of this host's node, for the end of a message."""
+        command = self.start(self.me) if action == "start" else self._control(self.me, action)
+        return f"{action} it with: {command.line}" if command.line else command.text
+
+    def _control(self, host: str, action: StepAction) -> HostCommand:
+        usual = f"systemctl {action} raftcluster"
+        if self.has_service:
+            return HostCommand(host, action, "", usual, usual)
+        return HostCommand(host, action, f"{action} the node", "", usual)
+
+
+def lock_holder(directory: Path) -> int | None:
+    """Return the id of the process that has locked this data directory, or None if none is known.
+
+    The kernel's list of locks is read, because trying the lock could make a node fail that starts at this moment.
+    """
+    lock = directory / "LOCK"
+    try:
+        inode = lock.stat().st_ino
+        with lock.open("rb") as file:
+            last_holder = int(file.read(20))
+        locks = Path("/proc/locks").read_text()
+    except (OSError, ValueError):
+        return None
+    is_held = re.search(rf"FLOCK +ADVISORY +WRITE +{last_holder} +\w+:\w+:{inode} ", locks)
+    return last_holder if is_held else None
+
+
+def is_installed_for(directory: str | os.PathLike[str]) -> bool:
+    """Return True for the data directory of this host's installation: the usual one, or that of a push."""
+    own = DIRECTORY
+    with suppress(OSError, ValueError):
+        own = (_push_prefix() / "directory").read_text().strip()
+    return _is_same(own, os.fspath(directory))
+
+
+def _app_option(app: str) -> str:
+    return f" --app {shlex.quote(app)}" if app else ""
+
+
+def _has_service(directory: str) -> bool:
+    """Return True if systemd runs, and its unit starts the node in this directory."""
+    if not os.path.isdir(BOOTED_WITH_SYSTEMD):
+        return False
+    units = [Path(folder, UNIT) for folder in UNIT_FOLDERS if os.path.exists(Path(folder, UNIT))]
+    drop_ins = [file for folder in UNIT_FOLDERS for file in Path(folder, f"{UNIT}.d").glob("*.conf")]
+    starts = []
+    for file in [*units[:1], *sorted(drop_ins, key=lambda each: each.name)]:
+        with suppress(OSError):
+            text = file.read_text(errors="replace").replace("\\\n", " ")
+            starts += re.findall(r"^\s*ExecStart\s*=(.*)", text, re.MULTILINE)
+    if not starts:
+        return False
+    # A drop-in file replaces the command of the unit, so the last one counts.
+    option = re.search(r"""\s(?:-C|--dir)[\s=]*["']?([^\s"']+)""", starts[-1])
+    return _is_same(option[1] if option else DIRECTORY, directory)
+
+
+def _supervise_script(directory: str) -> str:
+    """Return the script that a push has installed to run the node in this directory, or "" if there is none."""
+    script = _push_prefix() / "supervise"
+    return shlex.quote(str(script)) if is_installed_for(directory) and script.exists() else ""
+
+
+def _push_prefix() -> Path:
+    """Return the prefix of this program, if a push has installed it. It then runs in PREFIX/releases/ID/venv."""
+    return Path(sys.prefix).parent.parent.parent
+
+
+def _is_same(one: str, other: str) -> bool:
+    return os.path.realpath(one) == os.path.realpath(other)

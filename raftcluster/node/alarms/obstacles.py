@@ -1,0 +1,71 @@
+"""Makes the steps for what a node knows to keep it from the other members. This module does no input or output.
+
+These causes are harmless: once they are removed, the members link again, and nothing is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from raftcluster.hosts.firewall.foreign_rules import Obstacle
+from raftcluster.internal.launcher import Launcher
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+
+
+class LostAddress(NamedTuple):
+    """An IP address at which the other members dial this host, and which it has had, but has no more."""
+
+    advertised: Address
+    former: str
+    present: str
+    """Packets to the other members now leave from this IP address. It is empty if this host has no route to them."""
+
+
+def open_firewall(me: str, obstacles: Sequence[Obstacle]) -> Step:
+    """Return the step that opens the cluster's port in the chains of another program."""
+    commands = []
+    for remedy, is_command in dict.fromkeys((each.remedy, each.is_command) for each in obstacles):
+        if is_command:
+            commands.append(HostCommand(me, "run", "and keep that rule for the next boot", remedy, remedy))
+        else:
+            commands.append(HostCommand(me, "repair", remedy))
+    first = obstacles[0]
+    cause = (
+        f"a firewall on {me} keeps the other members out, in table {first.family} {first.table}, "
+        f"chain {first.chain}: {first.why}"
+    )
+    return simple_step("firewall-foreign", cause, *commands)
+
+
+def restore_names(me: str, unresolved: Mapping[str, str]) -> Step:
+    """Return the step for host names that cannot be looked up. `unresolved` maps each to the name of its member."""
+    names = ", ".join(sorted(unresolved))
+    alternatives = [Alternative([HostCommand(me, "repair", f"correct DNS or /etc/hosts, so that they have {names}")])]
+    for host, member in sorted(unresolved.items()):
+        # A name may have been deleted together with its host. Only the operator knows that, and so has to say it.
+        enter = HostCommand(me, "repair", f"enter the last address of {host} in /etc/hosts, and run this command again")
+        alternatives.append(Alternative([enter], [Condition("gone", member)]))
+    return Step("lookup", f"{me} cannot look up {names}, and so cannot connect to that member", me, alternatives)
+
+
+def announce_address(launcher: Launcher, me: str, lost: LostAddress) -> Step:
+    """Return the step for a host that has got another IP address."""
+    host, port = lost.advertised
+    cause = f"the other members look for {me} at {lost.former}, but this host no longer has that address"
+    give_back = HostCommand(me, "repair", f"give this host the address {lost.former} again")
+    if not lost.present:
+        return simple_step("address-changed", cause, give_back)
+    if host != lost.former:
+        rename = HostCommand(
+            me, "repair", f"let the name {host} lead to {lost.present}, in DNS or in /etc/hosts of all"
+        )
+        return simple_step("address-changed", cause, rename)
+    address = sockets.text((lost.present, port))
+    if launcher.has_service:
+        text = f"set RAFTCLUSTER_ADVERTISE={address} in /etc/default/raftcluster"
+    else:
+        text = f"give the node the option --advertise {address}"
+    return simple_step("address-changed", cause, HostCommand(me, "repair", text), launcher.restart(me))

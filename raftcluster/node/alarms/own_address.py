@@ -1,0 +1,47 @@
+"""Notices that this host has lost the IP address at which the other members dial it.
+
+An advertised address need not belong to the host, as behind NAT. So only an address that the host has had counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any, Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.node.alarms.obstacles import LostAddress
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+
+_FIELD: Final = "own_addresses"
+"""This field of node.json has the advertised IP addresses that this host had when it was last seen to have any."""
+
+
+class OwnAddress:
+    """One thread calls `look`, and any thread may read `lost`."""
+
+    def __init__(self, directory: DataDirectory, facts: Mapping[str, Any]) -> None:
+        """`facts` is the content of node.json."""
+        self._directory = directory
+        self._known: list[str] = facts.get(_FIELD, [])
+        self.lost: LostAddress | None = None
+
+    def look(self, advertised: Address, peer_hosts: Collection[str]) -> None:
+        """Compare the advertised address with those of this host. This waits for the name servers and the disk."""
+        host, _ = advertised
+        # A host cannot lose a loopback address, which Debian's /etc/hosts gives to the host's own name.
+        addresses = [each for each in sockets.addresses(host) if not ip_address(each).is_loopback]
+        own = [each for each in addresses if sockets.is_local(each)]
+        former = [each for each in addresses if each in self._known]
+        if own or not former:
+            self.lost = None
+        else:
+            present = next(filter(None, map(sockets.source, sorted(peer_hosts))), "")
+            self.lost = LostAddress(advertised, former[0], present)
+        if own and own != self._known:
+            with suppress(RaftclusterError):  # The next look tries again. The disk has an alarm of its own.
+                self._directory.update_node(**{_FIELD: own})
+                self._known = own
