@@ -33,9 +33,9 @@ def test_a_wrong_text_is_refused(text: str) -> None:
 
 
 def test_shrinking_keeps_what_breaks_the_same_rule() -> None:
-    def play(story: Story) -> Failure | None:
+    def play(story: Story) -> Failure | int:
         if ("stop", "mx1") not in story.events:
-            return None
+            return 0
         return Failure(story, Rule.SURVIVAL if "roster" in story.traits else Rule.ADVICE, "", Path())
 
     failure = play(parse("3 roster firewall: kill mx2, stop mx1, renew mx3"))

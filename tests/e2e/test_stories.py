@@ -1,4 +1,4 @@
-"""A few stories of an operator. `./run chaos --stories N` plays generated ones."""
+"""A few stories of an operator, two written and some generated. `./run chaos --stories N` plays more."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import pytest
 from tests.support.checkout import ROOT
 
 STORIES = ("2 hasty: stop mx1, rollback mx1", "1 firewall hasty: add mx2, remove mx1")
+GENERATED = 3
 
 
 @pytest.mark.timeout(600)
 def test_an_operator_who_follows_the_advice_loses_nothing() -> None:
-    command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *(f"--story={each}" for each in STORIES)]
+    chosen = [f"--stories={GENERATED}", *(f"--story={each}" for each in STORIES)]
+    command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *chosen]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{len(STORIES)} passed" in done.stdout
+    assert f"{len(STORIES) + GENERATED} passed" in done.stdout

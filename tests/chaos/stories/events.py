@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.stories.hosts import Host
-from tests.chaos.stories.operator import PATIENCE_SECONDS, START, Operator
+from tests.chaos.stories.hosts import START, Host
+from tests.chaos.stories.operator import PATIENCE_SECONDS, Operator
 from tests.chaos.stories.site import Site, looks, pause
 from tests.chaos.stories.story import Story
 from tests.chaos.stories.traffic import Traffic, is_ok
 
+RESTART = "systemctl restart raftcluster"
 PAUSE_SECONDS = 10.0
 HASTY_PAUSE_SECONDS = 1.5
 """A host that goes back by less than a second may not be noticed, as the manual says."""
@@ -34,8 +36,8 @@ class Events:
         self._snapshots: dict[Host, set[str]] = {}
         self._backups: list[tuple[Path, set[str]]] = []
 
-    def play(self) -> None:
-        """Raise `Violation` if the story breaks a rule."""
+    def play(self) -> int:
+        """Return the number of items whose loss was unavoidable. Raise `Violation` if the story breaks a rule."""
         site = self._site
         story = self._story
         self._begin(story)
@@ -49,6 +51,7 @@ class Events:
         self._operator.follow_advice()
         self._traffic.flow()
         self._traffic.check_survival()
+        return self._traffic.excused
 
     def _begin(self, story: Story) -> None:
         """Form the cluster, and give it some data, a backup, and the snapshots that the story needs."""
@@ -111,7 +114,7 @@ class Events:
         self.wipe(host)
 
     def snapshot(self, host: Host) -> None:
-        if host.has_data:
+        if host.has_data and host.has_usable_data:
             self._site.note(f"# a snapshot of {host.name} is taken")
             self._snapshots[host] = set(self._traffic.owed[host])
             host.take_snapshot()
@@ -137,6 +140,43 @@ class Events:
     def cut(self, host: Host) -> None:
         host.set_line("cut")
 
+    def corrupt(self, host: Host) -> None:
+        """The host loses its power, and boots with damaged tables."""
+        if (host.data / "tables" / "data.mdb").exists():
+            self.kill(host)
+            self._site.note(f"# the tables of {host.name} are damaged")
+            host.corrupt_tables()
+            self._traffic.owed[host].clear()
+            self._site.type(host, START)
+
+    def read_only(self, host: Host) -> None:
+        """The host loses its power, and boots with a read-only disk."""
+        self._boot_with_disk(host, host.make_read_only)
+
+    def unmount(self, host: Host) -> None:
+        """The host loses its power, and boots without the volume of its data."""
+        self._boot_with_disk(host, host.unmount)
+
+    def hang(self, host: Host) -> None:
+        host.hang()
+
+    def block(self, host: Host) -> None:
+        """The site's firewall closes the port on all hosts. That shows when this host's node is restarted."""
+        for each in self._site.in_service:
+            each.block()
+        self._site.type(host, RESTART)
+
+    def lose_names(self, host: Host) -> None:
+        """No name resolves any more. That shows when this host's node is restarted."""
+        self._site.lose_names()
+        self._site.type(host, RESTART)
+
+    def move(self, host: Host) -> None:
+        """The host boots with another address, and its name still leads to the former one."""
+        self.kill(host)
+        host.move()
+        self._site.type(host, START)
+
     def renew(self, host: Host) -> None:
         members = host.status()["members"] if host.status() else []
         excluded = "".join(f" --exclude {each['name']}" for each in members if not each["linked"])
@@ -150,6 +190,8 @@ class Events:
         self._abandoned.discard(host)
         self._erase(host)
         site.repair(host)
+        host.unblock()
+        site.update_name(host)
         if "distant" in self._story.traits:
             self.slow(host)
         site.in_service.append(host)
@@ -186,6 +228,7 @@ class Events:
         site = self._site
         host = next((each for each in (host, *site.in_service) if each.name.startswith("mx")), host)
         file, items = self._backups[-1]
+        site.remove_obstacles()  # No host could join otherwise.
         for each in site.in_service:
             self._erase(each)
             if each.line == "cut" or (each.clock_error_days and len(site.in_service) > 1):
@@ -198,8 +241,17 @@ class Events:
     def _erase(self, host: Host) -> None:
         if host.is_running:
             self.kill(host)
-        self._site.type(host, "nft flush ruleset; rm -rf /var/lib/raftcluster")
+        host.make_writable()
+        host.mount()
+        host.power_off()
+        self._site.type(host, "rm -rf /var/lib/raftcluster")
         self._traffic.owed[host].clear()
+
+    def _boot_with_disk(self, host: Host, spoil: Callable[[], None]) -> None:
+        if host.has_data and "read-only" not in host.faults:
+            self.kill(host)
+            spoil()
+            self._site.type(host, START)
 
     def _boot_with_clock(self, host: Host, error_days: int) -> None:
         """Two hosts with the same wrong date are believed, so no second clock gets this error."""

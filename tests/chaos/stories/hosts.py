@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import json
 import os
 import select
 import shlex
@@ -18,9 +19,11 @@ from typing import NamedTuple
 
 from raftcluster import Client
 from raftcluster.errors import RaftclusterError
-from raftcluster.hosts.installation.paths import MARKS
-from raftcluster.status import NodeStatus
+from raftcluster.hosts.installation.paths import DIRECTORY, MARKS, unit
+from raftcluster.membership.reconciler import REMOVED
+from raftcluster.status import NextStep, NodeStatus
 from tests.chaos.nodes import clock_variables
+from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.story import ARBITER, HOSTS
 from tests.support.children import Child
 from tests.support.fork_server import ForkedChild, start_server
@@ -34,13 +37,25 @@ COMMAND_SECONDS = 240.0
 STOP_SECONDS = 60.0
 FINAL_EXIT_CODES = (0, 13, 18)
 """After any other exit code, the unit starts the node again."""
+STATUS_SECONDS = 30.0
+"""`status` is meant to take 5 s without a node. The stories share two processors, and only judge that it ends soon."""
 LMTP_PORT = 9779
+DAMAGED_BYTES = 8192
+START = "systemctl start raftcluster"
+FOREIGN_FIREWALL = (
+    "nft 'table inet filter { chain input { type filter hook input priority 0; policy drop; "
+    "iif lo accept; ct state established accept; }; }'"
+)
 
 _BOOT = """
 hostname {name}
 mount --bind {folder} /var/lib
 mount --bind {folder}/../hosts /etc/hosts
+mount --bind {folder}/fstab /etc/fstab
 mount -t tmpfs run /run
+mkdir -p /run/systemd/system
+cp {folder}/unit /run/systemd/system/raftcluster.service
+[ ! -d /etc/systemd/system ] || mount -t tmpfs units /etc/systemd/system
 [ ! -d /etc/postfix ] || mount -t tmpfs postfix /etc/postfix
 for each in /dev/log /etc/resolv.conf; do [ ! -e $each ] || mount --bind /dev/null $each; done
 ip link add eth0 type veth peer name {name} netns {bridge}
@@ -76,7 +91,7 @@ def enter(pid: int | str, *kinds: str) -> None:
                 raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
 
 
-def address(name: str) -> str:
+def first_address(name: str) -> str:
     return f"10.77.0.{HOSTS.index(name) + 1}"
 
 
@@ -106,7 +121,6 @@ class Bridge(Machine):
     """The network between the hosts of one story. It has no way out."""
 
     def __init__(self, folder: Path) -> None:
-        (folder / "hosts").write_text("127.0.0.1 localhost\n" + "".join(f"{address(each)} {each}\n" for each in HOSTS))
         super().__init__("bridge", "ip link add br0 up type bridge", folder / "bridge.log")
 
 
@@ -123,6 +137,9 @@ class Host(Machine):
         self.handles_mail = name != ARBITER
         self.line = "cut"
         self.clock_error_days = 0
+        self.address = first_address(name)
+        self.faults: set[str] = set()
+        """This has those of "read-only", "unmounted", "hung" and "blocked" that the host suffers from."""
         self.variables = {
             "RAFTCLUSTER_NAMESERVERS": "none",
             "RAFTCLUSTER_MARKS": MARKS,
@@ -132,7 +149,9 @@ class Host(Machine):
         self._bridge = bridge
         self._node: Child | None = None
         self._log = folder.with_suffix(".log")
-        boot = _BOOT.format(name=name, folder=folder, bridge=bridge.pid, address=address(name))
+        (folder / "fstab").touch()
+        (folder / "unit").write_text(unit("raftcluster", DIRECTORY, ""))
+        boot = _BOOT.format(name=name, folder=folder, bridge=bridge.pid, address=self.address)
         super().__init__(name, boot, self._log)
         self.set_line("good")
         self.set_clock(0)
@@ -141,7 +160,7 @@ class Host(Machine):
         self.kill()
         super().close()
 
-    def run(self, words: list[str], typed: str) -> Outcome:
+    def run(self, words: list[str], typed: str, seconds: float = COMMAND_SECONDS) -> Outcome:
         """Run `raftcluster` with these arguments, and with `typed` as its input."""
         errors = self.folder / "errors"
         errors.unlink(missing_ok=True)
@@ -149,19 +168,31 @@ class Host(Machine):
         try:
             with suppress(BrokenPipeError), child.process.stdin as keyboard:
                 keyboard.write(typed + "\n")
-            return Outcome(child.process.wait(COMMAND_SECONDS), "\n".join(child.rest()), child.tail())
+            return Outcome(child.process.wait(seconds), "\n".join(child.rest()), child.tail())
         finally:
             child.kill()
 
     def status(self) -> NodeStatus | None:
         """Return the node's status, or None if no node answers."""
-        if self._node is not None and self._node.process.poll() not in (None, *FINAL_EXIT_CODES):
+        if "hung" in self.faults:
+            return None
+        if self._is_restarted():
             self.start()
         try:
             status = self.client.status()
         except RaftclusterError:
             return None
         return status if "members" in status else None
+
+    def next_step(self) -> NextStep | None:
+        """Return the step of `status --json`."""
+        if status := self.status():
+            return status["next_step"]
+        try:
+            answer = json.loads(self.run(["status", "--json"], "", STATUS_SECONDS).output)
+        except subprocess.TimeoutExpired:
+            raise Violation(Rule.ADVICE, f"status on {self.name} takes more than {STATUS_SECONDS:g} s") from None
+        return answer.get("error", answer)["next_step"]
 
     @contextmanager
     def visited(self) -> Iterator[None]:
@@ -186,9 +217,27 @@ class Host(Machine):
         """This is true if the node has ended by itself."""
         return self._node is not None and not self.is_running
 
+    def _is_restarted(self) -> bool:
+        """Return True if the unit would now start the node again. Starts that are sure to fail would only cost time."""
+        code = None if self._node is None else self._node.process.poll()
+        return code not in (None, *FINAL_EXIT_CODES) and "read-only" not in self.faults and not self._is_corrupt
+
     @property
     def has_data(self) -> bool:
         return (self.data / "node.json").exists()
+
+    @property
+    def has_usable_data(self) -> bool:
+        """This is true if the disk has a member's data, from which at least a recovery could begin."""
+        if "unmounted" in self.faults:
+            return True
+        return self.has_data and not self._is_corrupt and not (self.data / REMOVED).exists()
+
+    @property
+    def _is_corrupt(self) -> bool:
+        with suppress(FileNotFoundError), (self.data / "tables" / "data.mdb").open("rb") as file:
+            return file.read(DAMAGED_BYTES) == bytes(DAMAGED_BYTES)
+        return False
 
     @property
     def can_start(self) -> bool:
@@ -197,6 +246,8 @@ class Host(Machine):
 
     def start(self) -> Outcome:
         """Start the node, and wait until it reports that it is ready, or ends."""
+        if "unmounted" in self.faults:  # The unit has RequiresMountsFor.
+            return Outcome(1, errors="A dependency job for raftcluster.service failed.")
         if self.is_running or not self.can_start:
             return Outcome(0)
         self.marks.mkdir(exist_ok=True)
@@ -213,6 +264,8 @@ class Host(Machine):
         return Outcome(self._node.kill(), errors=self._node.tail().strip().rpartition("\n")[2])
 
     def stop(self) -> Outcome:
+        if "hung" in self.faults:  # systemd would kill it after `STOP_SECONDS`.
+            self.kill()
         if self._node is not None:
             self._node.stop(STOP_SECONDS)
         self._node = None
@@ -226,13 +279,65 @@ class Host(Machine):
         if self._node is not None:
             self._node.kill()
         self._node = None
+        self.faults.discard("hung")
+
+    def hang(self) -> None:
+        if self.is_running:
+            self.faults.add("hung")
+            self._signal(signal.SIGSTOP)
 
     # ---- the hardware
 
     def power_off(self) -> None:
-        """End the node at once. The kernel forgets its firewall."""
+        """End the node at once. The kernel forgets its firewall, and the boot loads that of the site again."""
         self.kill()
         self.must("nft flush ruleset")
+        if "blocked" in self.faults:
+            self.must(FOREIGN_FIREWALL)
+
+    def block(self) -> None:
+        """Load a firewall of the site that admits no new connections."""
+        self.unblock()
+        self.faults.add("blocked")
+        self.must(FOREIGN_FIREWALL)
+
+    def unblock(self) -> None:
+        self.faults.discard("blocked")
+        self.shell("nft delete table inet filter")
+
+    def move(self) -> None:
+        """Give the host the next of its addresses."""
+        network, _, number = self.address.rpartition(".")
+        self.must(f"ip address delete {self.address}/24 dev eth0")
+        self.address = f"{network}.{int(number) + 10}"
+        self.must(f"ip address add {self.address}/24 dev eth0")
+
+    def corrupt_tables(self) -> None:
+        with (self.data / "tables" / "data.mdb").open("r+b") as file:
+            file.write(bytes(DAMAGED_BYTES))
+
+    def make_read_only(self) -> None:
+        self.faults.add("read-only")
+        self.must(f"mount --bind -o ro {DIRECTORY} {DIRECTORY}")
+
+    def make_writable(self) -> None:
+        if "read-only" in self.faults:
+            self.faults.remove("read-only")
+            self.must(f"umount {DIRECTORY}")
+
+    def unmount(self) -> None:
+        """Leave an empty mount point. A real mount would hide the data from the story, which is outside the host."""
+        self.faults.add("unmounted")
+        self.data.rename(self.folder / "volume")
+        self.data.mkdir()
+        (self.folder / "fstab").write_text(f"/dev/sdb1 {DIRECTORY} ext4 defaults 0 2\n")
+
+    def mount(self) -> Outcome:
+        if "unmounted" in self.faults:
+            self.faults.remove("unmounted")
+            (self.folder / "volume").replace(self.data)
+            (self.folder / "fstab").write_text("")
+        return Outcome(0)
 
     def set_clock(self, error_days: int) -> None:
         self.clock_error_days = error_days
@@ -254,7 +359,8 @@ class Host(Machine):
         """Copy the data directory as it is at one moment."""
         self._signal(signal.SIGSTOP)
         self.must("cd /var/lib; rm -rf snapshot; cp -a --sparse=always raftcluster snapshot")
-        self._signal(signal.SIGCONT)
+        if "hung" not in self.faults:
+            self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
         if self._node is not None:

@@ -1,44 +1,47 @@
-"""An operator who does what `raftcluster status` advises, and knows only which hosts are gone for good."""
+"""An operator who does what `raftcluster status` advises, by the fields of its JSON and never by its words."""
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from tests.chaos.stories.hosts import FINAL_EXIT_CODES, LMTP_PORT, Host
+from raftcluster.status import AlternativeRow, CommandRow, NextStep
+from tests.chaos.stories.hosts import LMTP_PORT, START, Host
+from tests.chaos.stories.round import Round
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import Site, looks
-from tests.chaos.stories.traffic import Traffic, is_ok
-
-if TYPE_CHECKING:
-    from raftcluster.status import NextStep
+from tests.chaos.stories.screen import check_screen
+from tests.chaos.stories.site import CLUSTER, Site, looks
+from tests.chaos.stories.traffic import Traffic
 
 MOST_STEPS = 5
-LOST_EXIT_CODES = (13, 18)
-"""A node that was removed, or whose data is damaged, ends with one of these."""
+"""Each fault of a host that the operator has to repair by hand allows one further step."""
 PATIENCE_SECONDS = 150.0
 """The operator waits this long for OK or for something to do. An empty host replaces itself only after a minute."""
+KNOWING_SECONDS = 45.0
+"""A node has this long to find a harmless cause that it can know."""
 STEADY_LOOKS = 3
 """Advice, and OK, count when they were the same at this many looks: a person needs some seconds to read and type."""
 REPEATED_LOOKS = 7
 """The step that was just taken counts again only after this many looks, because an alarm outlasts its cause."""
-START = "systemctl start raftcluster"
-STOP = "systemctl stop raftcluster"
-EMPTY_FORMER = "find /var/lib/raftcluster/quarantine-former -type f -delete"
-RESTORE = "the manual's steps to restore a backup"
-WRITE_ROSTER = "the manual's steps to change the roster"
-HOLD_MAIL = "the manual's steps to run the quarantine"
+NETWORK_LOOKS = 15
+"""A person searches the network only when no host has had anything else to say for this many looks."""
 
 
-def _holds_mail(host: Host) -> bool:
-    return bool(host.variables["RAFTCLUSTER_QUARANTINE"])
+class Choice(NamedTuple):
+    """The alternative that the operator has chosen from the step of the host `asked`."""
 
+    asked: Host
+    step: NextStep
+    alternative: AlternativeRow
 
-class Action(NamedTuple):
-    host: Host
-    command: str
+    @property
+    def work(self) -> list[tuple[str, str, str]]:
+        """What is to be done. It stays the same while the words of the cause change."""
+        return [(each["host"], each["action"], each["command"]) for each in self.alternative["commands"]]
+
+    @property
+    def is_search(self) -> bool:
+        return any(action == "network" for _, action, _ in self.work)
 
 
 class Operator:
@@ -46,155 +49,157 @@ class Operator:
         self._site = site
         self._traffic = traffic
         self._restore = restore
-        self._said: dict[str, str] = {}
-        self._lost: set[Host] = set()
+        self._repairs: dict[str, Callable[[Host], None]] = {
+            "read-only": Host.make_writable,
+            "lookup": lambda host: site.restore_names(),
+            "address-changed": site.update_name,
+            "peers": lambda host: site.write_roster(),
+            "quarantine-former": self._empty_former_mail,
+            "quarantine-copies": self._restore_copies,
+        }
+        """Maps the code of a cause to the repair that the manual describes for it."""
 
     def follow_advice(self) -> None:
         """Put lines and clocks right, and then take the advised steps until all hosts in service say OK."""
-        for host in self._site.in_service:
-            self._site.repair(host)
+        site = self._site
+        for host in site.in_service:
+            site.repair(host)
+        self._check_known_causes()
+        most_steps = MOST_STEPS + site.count_faults()
         steps = 0
-        action = None
-        while advised := self._wait_for_advice(taken=action):
-            action, cause = advised
+        choice = None
+        while choice := self._wait_for_advice(taken=choice):
             steps += 1
-            self._site.note(f"# step {steps}: {cause}")
-            if steps > MOST_STEPS:
-                raise Violation(Rule.ADVICE, f"a sixth step is advised, on {action.host.name}: {action.command}")
-            self._take(action, cause)
-        self._site.note("# all hosts say OK")
+            site.note(f"# step {steps}: {choice.asked.name} says: {choice.step['cause']}")
+            if steps > most_steps:
+                raise Violation(Rule.ADVICE, f"more than {most_steps} steps are advised: {choice.work}")
+            check_screen(choice.asked)
+            self._take(choice)
+        site.note("# all hosts say OK")
         self._traffic.check_survival()
 
-    def _wait_for_advice(self, taken: Action | None) -> tuple[Action, str] | None:
-        """Return what to do next and its cause, or None if all is OK."""
-        seen: list[Action | bool] = []
+    def _check_known_causes(self) -> None:
+        """A node that can know a harmless cause of its missing links must soon offer nothing that loses data."""
+        for host in self._site.in_service:
+            if self._site.can_know_obstacle(host) and all(_offers_loss(host) for _ in looks(KNOWING_SECONDS)):
+                raise Violation(Rule.KNOWN_CAUSE, f"{host.name} offers a loss: {host.next_step()}")
+
+    def _wait_for_advice(self, taken: Choice | None) -> Choice | None:
+        """Return what to do next, or None if all is OK."""
+        seen: list[object] = []
         for _ in looks(PATIENCE_SECONDS):
-            troubled = [host for host in self._site.in_service if not self._is_done(host)]
-            # A start that has just failed has printed its own advice, so that host is asked first.
-            advised = self._ask(sorted(troubled, key=lambda each: taken != (each, START)))
-            seen.append(advised[0] if advised else not troubled)
-            needed = REPEATED_LOOKS if seen[-1] == taken else STEADY_LOOKS
+            found = Round(self._site, self._traffic)
+            troubled = found.troubled_hosts()
+            choices = [choice for host in troubled for choice in self._choices(found, host)]
+            choice = min(choices, key=lambda each: each.is_search, default=None)
+            seen.append(choice.work if choice else not troubled)
+            needed = STEADY_LOOKS
+            if choice and choice.is_search:
+                needed = NETWORK_LOOKS
+            elif taken and seen[-1] == taken.work:
+                needed = REPEATED_LOOKS
             if seen[-1] and seen[-needed:] == seen[-1:] * needed:
-                return advised
-        raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {self._said}")
+                return choice
+        said = {host.name: found.step(host) for host in troubled}
+        raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {said}")
 
-    def _is_done(self, host: Host) -> bool:
-        """The alarm about a member that is gone takes some seconds, so an OK does not count while one is listed."""
-        return is_ok(host) and not any(map(self._is_gone, self._members(host)))
+    def _choices(self, found: Round, asked: Host) -> list[Choice]:
+        """Return those alternatives of a host whose conditions hold, and which ask for more than to wait or to look."""
+        step = found.step(asked)
+        if step is None:
+            return []
+        choices = []
+        for alternative in step["alternatives"]:
+            if all(found.holds(condition, asked) for condition in alternative["conditions"]):
+                commands = [found.filled_in(each, asked) for each in alternative["commands"]]
+                commands = [each for each in commands if each["action"] != "look"]
+                if commands and all(self._can_do(step, each) for each in commands):
+                    choices.append(Choice(asked, step, {**alternative, "commands": commands}))
+        return choices
 
-    def _members(self, host: Host) -> list[str]:
-        return [each["name"] for each in (host.status() or {}).get("members", [])]
+    def _can_do(self, step: NextStep, command: CommandRow) -> bool:
+        host = self._site.hosts.get(command["host"])
+        if host not in self._site.in_service:
+            # A node takes some seconds to notice that a host is gone, so a command for such a host may still change.
+            return _is_running_stop(host, command, step)
+        if command["action"] == "network":
+            return self._site.has_obstacle()
+        if command["action"] == "repair" and step["code"] == "quarantine-copies":
+            return bool(self._messages_without_file(host) or self._host_for_second_copy(host))
+        if command["action"] == "repair":
+            return step["code"] in self._repairs
+        return command["action"] != "wait"
 
-    def _ask(self, hosts: list[Host]) -> tuple[Action, str] | None:
-        """Return the first advice that is more than to wait. A failed service catches the eye first."""
-        self._said = {}
-        for host in sorted(hosts, key=lambda each: (not each.has_failed, not each.is_running)):
-            step = self._next_step(host)
-            while step and step["if_gone"] and (self._is_gone(step["host"]) or self._is_futile(step)):
-                step = step["if_gone"]
-            self._said[host.name] = f"{step['cause']} ({step['host']}# {step['command']})" if step else "no step"
-            if step and step["command"] == STOP and self._site.host(step["host"]).is_running:
-                return Action(self._site.host(step["host"]), STOP), f"{host.name} says: {step['cause']}"
-            action = self._to_action(step, host) if step and not self._is_gone(step["host"]) else None
-            # A node takes some seconds to notice that a host is gone, so a command that needs one may still change.
-            if action and not any(map(self._is_gone, re.findall(r"ssh (\w+)", action.command))):
-                return action, f"{host.name} says: {step['cause']}"
-        return None
+    def _take(self, choice: Choice) -> None:
+        site = self._site
+        self._traffic.take_stock()
+        if loss := choice.alternative["loss"]:
+            self._traffic.announce_loss([site.hosts[name] for name in loss["hosts"] if name in site.hosts])
+        output = ""
+        for command in choice.alternative["commands"]:
+            host = site.host(command["host"])
+            match command["action"]:
+                case "repair":
+                    site.note(f"# on {host.name}: {command['text']}")
+                    self._repairs[choice.step["code"]](host)
+                case "network":
+                    site.remove_obstacles()
+                case "roster":
+                    site.write_roster()
+                case "restore":
+                    owed = set().union(*self._traffic.owed.values())
+                    self._restore(host)
+                    self._traffic.owed[host] |= owed  # A restore that the product advises must lose nothing.
+                case "start" | "restart":
+                    # Only a start can show that a node is unable to run. `status` must then have another step.
+                    if site.type(host, command["command"]).code and (host.next_step() or {}).get("code") == "stopped":
+                        raise Violation(Rule.ADVICE, f"{host.name} has failed to start, and only advises a start")
+                case _:
+                    done = site.type(
+                        host, command["command"], output if command["action"] == "enter-token" else CLUSTER
+                    )
+                    if done.code:
+                        raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
+                    output = done.output
+        if choice.step["code"] == "firewall-foreign":
+            choice.asked.faults.discard("blocked")
 
-    def _next_step(self, host: Host) -> NextStep | None:
-        answer = host.status() or json.loads(host.run(["status", "--json"], "").output)
-        return answer.get("error", answer)["next_step"]
+    # ---- These are the manual's procedures for held mail.
 
-    def _is_whole(self, name: str) -> bool:
-        """Return True if this host has a leader, and a link to every member."""
-        status = self._site.host(name).status()
-        return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
+    def _empty_former_mail(self, host: Host) -> None:
+        self._site.type(host, "find /var/lib/raftcluster/quarantine-former -type f -delete")
 
-    def _is_futile(self, step: NextStep) -> bool:
-        """Return True if the step starts a host whose last start has shown that it is lost as a member."""
-        host = self._site.host(step["host"])
-        return step["command"] == START and host.has_failed and host in self._lost
-
-    def _is_gone(self, name: str) -> bool:
-        return self._site.hosts.get(name) not in self._site.in_service
-
-    def _to_action(self, step: NextStep, asked: Host) -> Action | None:
-        """Return what a step asks for, given the conditions that its cause names. None means to wait."""
-        host = self._site.host(step["host"])
-        cause = step["cause"]
-        if referral := re.search(r"status on (\w+)\W+\w+ that only points back to \w+(?:, run on \w+: (.*))?", cause):
-            there = None if self._is_gone(referral[1]) else self._next_step(self._site.host(referral[1]))
-            is_led = there and (self._site.host(referral[1]).status() or {}).get("leader")
-            points_back = is_led and there["host"] == asked.name and "Choose the data" not in there["cause"]
-            return Action(asked, referral[2] or step["command"]) if points_back else None
-        if (first := re.search(r"status on (\w+) misses a member", cause)) and not self._is_whole(first[1]):
-            return None
-        successor = re.search(r"if a further host has joined .*, and then run on \w+: (.*)", cause)
-        further = [each for each in self._site.in_service if each.has_data and each.name not in self._members(asked)]
-        if successor and further:
-            member = further[0]
-            command = successor[1].replace("MEMBER", member.name).replace("ADDRESS", f"{member.name}:9777")
-            return Action(asked, command) if self._is_whole(member.name) else None
-        if step["command"] and not (step["command"] == START and host.is_running):
-            return Action(host, step["command"])
-        if unlisted := re.search(r"there does not list (\w+), run on \1: (.*)", cause):
-            is_unlisted = self._is_whole(host.name) and asked.name not in self._members(host)
-            return Action(asked, unlisted[2]) if is_unlisted else None
-        if choice := re.search(r"To keep that of (\w+), run on \1: (.*)", cause):
-            return Action(self._site.host(choice[1]), choice[2])
-        return self._to_repair(cause, host, asked)
-
-    def _to_repair(self, cause: str, host: Host, asked: Host) -> Action | None:
-        """Return the repair on `host` that a cause without a command names in words, or None to wait."""
-        if "quarantine-former" in cause:
-            others = re.findall(r"\w+", cause.partition("do the same for")[2])
-            return Action(host, " && ".join([EMPTY_FORMER, *(f"ssh {each} {EMPTY_FORMER}" for each in others)]))
-        if "on no member" in cause and "must wait" not in cause and (lost := self._messages_without_file(host)):
-            return Action(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
-        others = [each for each in self._site.in_service if each is not host]
-        if "run another member with --quarantine" in cause and others and not any(map(_holds_mail, others)):
-            return Action(others[0], HOLD_MAIL)
-        without_state = re.findall(r"(\w+) (?:was removed|runs, but has lost its data)", cause)
-        members = [each for each in self._site.in_service if each.has_data and each.name not in without_state]
-        if "restore a backup" in cause and not members:
-            return Action(host, RESTORE)
-        outside = re.search(r"if ([\w, ]+) will not come", cause)
-        if outside and any(map(self._is_gone, outside[1].split(", "))):
-            return Action(host, WRITE_ROSTER)
-        if re.search("(secrets|lists) differ|on its list", cause) and self._site.has_different_rosters():
-            return Action(host, WRITE_ROSTER)
-        if any(each["code"] == "peers" and each["text"] in cause for each in self._alarms(asked)):
-            return Action(host, WRITE_ROSTER)
-        return None
-
-    def _alarms(self, host: Host) -> list[dict[str, str]]:
-        return (host.status() or {}).get("cluster_alarms", [])
+    def _restore_copies(self, host: Host) -> None:
+        if lost := self._messages_without_file(host):
+            done = self._site.type(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
+            if done.code:
+                raise Violation(Rule.ADVICE, f"lost messages cannot be discarded: {done.errors.strip()}")
+        elif other := self._host_for_second_copy(host):
+            other.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
+            self._site.type(other, f"systemctl stop raftcluster && {START}")
 
     def _messages_without_file(self, host: Host) -> list[str]:
         hosts = self._site.in_service
-        messages = self._traffic.envelopes(host)
+        messages = self._traffic.envelopes(host) if host.status() else []
         return [message for message in messages if not any(self._traffic.has_file(each, message) for each in hosts)]
 
-    def _take(self, action: Action, cause: str) -> None:
-        host, command = action
-        self._traffic.take_stock()
-        if command == RESTORE:
-            owed = set().union(*self._traffic.owed.values())
-            self._restore(host)
-            self._traffic.owed[host] |= owed  # A restore that the product advises must lose nothing.
-            return
-        if command == WRITE_ROSTER:
-            self._site.write_roster()
-            return
-        if command == HOLD_MAIL:
-            host.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
-            command = "systemctl restart raftcluster"
-        done = self._site.type(host, command)
-        if command == START and done.code in LOST_EXIT_CODES:
-            self._lost.add(host)
-        # Only a start can show that a host was removed or put back. That costs a step, and the host has the next one.
-        if done.code and not (command == START and done.code in FINAL_EXIT_CODES):
-            raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
-        if "will be lost" in cause:
-            for name in re.findall(r"(?:ssh (\w+) )?raftcluster rejoin", command):
-                self._traffic.owed[self._site.host(name or host.name)].clear()
+    def _host_for_second_copy(self, host: Host) -> Host | None:
+        """Return a host that could run the quarantine, if no other than `host` does."""
+        others = [each for each in self._site.in_service if each is not host]
+        if others and not any(each.variables["RAFTCLUSTER_QUARANTINE"] for each in others):
+            return others[0]
+        return None
+
+
+def _is_running_stop(host: Host | None, command: CommandRow, step: NextStep) -> bool:
+    """Return True if all that an alternative asks for is to stop a host that was given up, but still runs."""
+    is_alone = any(each["commands"] == [command] for each in step["alternatives"])
+    return host is not None and host.is_running and command["action"] == "stop" and is_alone
+
+
+def _offers_loss(host: Host) -> bool:
+    """Return True if the host's node lacks a link, and its step has an alternative that loses data."""
+    status = host.status()
+    if status is None or all(each["linked"] for each in status["members"]):
+        return False
+    return any(each["loss"] for each in (status["next_step"] or {}).get("alternatives", ()))

@@ -36,15 +36,21 @@ def stories(directory: Path, chosen: Sequence[Story], at_once: int, *, shrinks: 
     """Return True if all stories keep the rules. The logs and data of the others stay in `directory`."""
     prepare(directory)
     failures = []
+    excused = []
     pool = ThreadPoolExecutor(at_once)
     try:
         playing = {pool.submit(play, directory, story): story for story in chosen}
         for done in as_completed(playing):
-            if failure := done.result():
-                failures.append(failure)
-                print(f"FAILED {failure.story}\n    {failure.folder}: {failure.text}", flush=True)
+            result = done.result()
+            if isinstance(result, Failure):
+                failures.append(result)
+                print(f"FAILED {result.story}\n    {result.folder}: {result.text}", flush=True)
+            elif result:
+                excused.append(result)
+                print(f"passed {playing[done]}, with the unavoidable loss of {result} items", flush=True)
             else:
                 print(f"passed {playing[done]}", flush=True)
+        print(f"unavoidable losses: {sum(excused)} items in {len(excused)} stories")
         print(f"stories: {len(chosen)} run, {len(chosen) - len(failures)} passed, {len(failures)} failed", flush=True)
         if failures:
             shortest = min(failures, key=lambda each: len(each.story.events))
@@ -55,26 +61,27 @@ def stories(directory: Path, chosen: Sequence[Story], at_once: int, *, shrinks: 
     return not failures
 
 
-def play(directory: Path, story: Story) -> Failure | None:
+def play(directory: Path, story: Story) -> Failure | int:
+    """Return the story's failure, or else the number of items whose loss was unavoidable."""
     with _beginning:
         pause(STAGGER_SECONDS)
     folder = Path(tempfile.mkdtemp(prefix="", dir=directory))
     try:
         with closing(Site(story, folder)) as site:
             site.note(f"# {story}")
-            Events(story, site).play()
+            excused = Events(story, site).play()
     except Violation as violation:
         return Failure(story, violation.rule, str(violation), folder)
     except Exception:  # noqa: BLE001 - the other stories go on
         return Failure(story, None, traceback.format_exc(), folder)
     shutil.rmtree(folder)
-    return None
+    return excused
 
 
-def shrink(failure: Failure, play_all: Callable[[Iterable[Story]], Iterable[Failure | None]]) -> Failure:
+def shrink(failure: Failure, play_all: Callable[[Iterable[Story]], Iterable[Failure | int]]) -> Failure:
     """Return a failure of the same rule, from whose story nothing more can be left out."""
     for simpler in play_all(failure.story.simpler()):
-        if simpler and simpler.rule is failure.rule:
+        if isinstance(simpler, Failure) and simpler.rule is failure.rule:
             print(f"shrunk to {simpler.story}", flush=True)
             return shrink(simpler, play_all)
     return failure

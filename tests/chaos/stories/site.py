@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.chaos.stories.hosts import Bridge, Host, Outcome
-from tests.chaos.stories.story import ARBITER, OBSERVER, Story
+from tests.chaos.stories.hosts import Bridge, Host, Outcome, first_address
+from tests.chaos.stories.story import ARBITER, HOSTS, OBSERVER, Story
 
 CLUSTER = "mail"
 LOOK_SECONDS = 1.5
@@ -43,6 +43,9 @@ class Site:
         self.hosts: dict[str, Host] = {}
         self.in_service: list[Host] = []
         """The operator wants these hosts to be OK, and takes all others to be gone for good."""
+        self._names = {name: first_address(name) for name in HOSTS}
+        self._has_names = True
+        self._write_names()
         self._bridge = Bridge(folder)
 
     def close(self) -> None:
@@ -63,11 +66,11 @@ class Site:
         with (self.folder / "transcript").open("a") as transcript:
             print(time.strftime("%H:%M:%S"), text, file=transcript)
 
-    def type(self, host: Host, line: str) -> Outcome:
-        """Run a shell line that may have `&&`, `|` and `ssh`. A prompt is answered with the cluster's name."""
+    def type(self, host: Host, line: str, answer: str = CLUSTER) -> Outcome:
+        """Run a shell line that may have `&&`, `|` and `ssh`. A prompt gets the `answer`."""
         self.note(f"{host.name}# {line}")
         for pipeline in line.split(" && "):
-            done = Outcome(0, CLUSTER)
+            done = Outcome(0, answer)
             for command in pipeline.split(" | "):
                 done = self._run(host, command, done.output)
                 if done.code:
@@ -84,6 +87,10 @@ class Site:
                 return self._run(other, shlex.join(words), typed)
             case ["systemctl", "start" | "stop" | "restart" as verb, "raftcluster"]:
                 return getattr(host, verb)()
+            case ["mount", _]:
+                return host.mount()
+            case ["raftcluster", *_] if "hung" in host.faults:
+                return Outcome(7, errors="the operator gives up waiting for a node that hangs")
             case ["raftcluster", *words]:
                 return host.run(words, typed)
             case _:
@@ -161,3 +168,46 @@ class Site:
         if host.clock_error_days:
             self.note(f"# the clock of {host.name} is set right")
             host.set_clock(0)
+
+    # ---- Names and firewalls are obstacles that the operator does not know of.
+
+    def lose_names(self) -> None:
+        self.note("# no name resolves")
+        self._has_names = False
+        self._write_names()
+
+    def restore_names(self) -> None:
+        self._has_names = True
+        self._write_names()
+
+    def update_name(self, host: Host) -> None:
+        """Let the host's name lead to its present address."""
+        self._names[host.name] = host.address
+        self._write_names()
+
+    def can_know_obstacle(self, host: Host) -> bool:
+        """Return True if the host has an obstacle that its node can see. Without a firewall it reads no rules."""
+        is_blocked = "blocked" in host.faults and not self.firewall_option
+        return is_blocked or not self._has_names or self._has_moved(host)
+
+    def has_obstacle(self) -> bool:
+        return not self._has_names or any("blocked" in each.faults or self._has_moved(each) for each in self.in_service)
+
+    def remove_obstacles(self) -> None:
+        self.note("# all names and firewalls are put right")
+        self.restore_names()
+        for host in self.hosts.values():
+            host.unblock()
+            self.update_name(host)
+
+    def count_faults(self) -> int:
+        """Return the number of faults that each need a repair of their own."""
+        return (not self._has_names) + sum(len(each.faults) + self._has_moved(each) for each in self.in_service)
+
+    def _has_moved(self, host: Host) -> bool:
+        return self._names[host.name] != host.address
+
+    def _write_names(self) -> None:
+        """Write the file that all hosts have mounted as /etc/hosts."""
+        lines = [f"{address} {name}\n" for name, address in self._names.items()] if self._has_names else []
+        (self.folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))

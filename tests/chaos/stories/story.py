@@ -35,6 +35,13 @@ WEIGHTS = {
     "remove": 3,
     "backup": 1,
     "restore": 1,
+    "corrupt": 2,
+    "read_only": 1,
+    "unmount": 1,
+    "hang": 2,
+    "block": 2,
+    "lose_names": 2,
+    "move": 2,
 }
 """Maps each kind of event, which is a method of `Events`, to how often it is chosen."""
 SEQUELS = {
@@ -43,6 +50,7 @@ SEQUELS = {
     "cut": ("abandon", "renew", "remove"),
     "abandon": ("start",),
     "add": ("remove",),
+    "move": ("move", "kill"),
 }
 """Half of the time, an event of these kinds is followed by one that makes it matter."""
 
@@ -116,7 +124,7 @@ def _targets(story: Story, kind: str) -> list[str]:
     cut: set[str] = set()
     for event in story.events:
         match event.kind:
-            case "stop" | "kill":
+            case "stop" | "kill" | "corrupt" | "read_only" | "unmount":
                 down.add(event.host)
             case "cut":
                 cut.add(event.host)
@@ -135,7 +143,7 @@ def _targets(story: Story, kind: str) -> list[str]:
             return sorted(down | cut)
         case "add":
             return [each for each in HOSTS if each not in members][:1]
-        case "stop" | "kill" | "renew" | "backup":
+        case "stop" | "kill" | "renew" | "backup" | "hang" | "block" | "lose_names":
             return sorted(members - down)
         case "abandon" | "remove" | "wipe" | "reinstall" | "cut":
             return sorted(members) if len(members) > 1 else []

@@ -38,7 +38,11 @@ class Traffic:
 
     def __init__(self, site: Site) -> None:
         self.owed: defaultdict[Host, set[str]] = defaultdict(set)
-        """Maps each host to the acknowledged items that it had. Only a fault or a confirmed loss takes any away."""
+        """Maps each host to the acknowledged items that it had. Only a fault or an unavoidable loss takes any away."""
+        self.excused = 0
+        """This many items were lost unavoidably."""
+        self._at_risk: dict[Host, set[str]] = {}
+        """Maps each host to what it was owed when the advice first announced a loss on it."""
         self._site = site
         self._acknowledged: set[str] = set()
         self._bodies: dict[str, bytes] = {}
@@ -60,6 +64,8 @@ class Traffic:
 
     def found_on(self, host: Host) -> set[str]:
         """Return the acknowledged items that the host's node has. A message needs its envelope and its intact file."""
+        if "hung" in host.faults:
+            return set()
         try:
             keys = host.client.config.keys("change/")
             recipients = re.findall(r"check\w+@example\.org", "".join(host.client.greylist.records.export()))
@@ -67,6 +73,18 @@ class Traffic:
         except RaftclusterError:
             return set()
         return {*keys, *recipients, *messages} & self._acknowledged
+
+    def changes_on(self, host: Host) -> set[str]:
+        """Return the keys of the changes that the host's node has. They tell its history."""
+        if "hung" not in host.faults:
+            with suppress(RaftclusterError):
+                return set(host.client.config.keys("change/")) & self._acknowledged
+        return set()
+
+    def announce_loss(self, hosts: list[Host]) -> None:
+        """Note that the advice has said that what only these hosts have is lost. That alone excuses nothing."""
+        for host in hosts:
+            self._at_risk.setdefault(host, set(self.owed[host]))
 
     def due_on(self, host: Host, items: set[str]) -> set[str]:
         """Return those of the items that belong on this host. An arbiter keeps no messages."""
@@ -86,18 +104,45 @@ class Traffic:
 
     def check_survival(self) -> None:
         """All hosts in service say OK, so each must have all that is owed."""
-        owed = set().union(*self.owed.values())
         for _ in looks(COPY_SECONDS):
             found = {host: self.found_on(host) for host in self._site.in_service}
+            unavoidable = self._unavoidable_losses(set().union(*found.values()))
+            owed = set().union(*self.owed.values()) - unavoidable
             lost = owed.difference(*found.values())
             due = {host: self.due_on(host, owed) for host in found}
             lacking = {host.name: sorted(due[host] - found[host]) for host in found if due[host] - found[host]}
             if not lost and not lacking:
+                self._excuse(unavoidable)
                 return
         if lost:
             hosts = ", ".join(host.name for host, items in self.owed.items() if items & lost)
             raise Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
         raise Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
+
+    def _unavoidable_losses(self, surviving: set[str]) -> set[str]:
+        """Return the lost items that lay only in a history which the advice has given up, and had to give up.
+
+        A host had another history if it had a record that the survivors lack, and they have a change that it lacked.
+        Only the story's traffic makes changes, so the advice cannot have caused that. Two histories cannot be merged.
+        """
+        changes = {item for item in surviving if item.startswith("change/")}
+        unavoidable: set[str] = set()
+        avoidable: set[str] = set()
+        for host, items in self.owed.items():
+            at_risk = self._at_risk.get(host, set())
+            has_other_history = bool(at_risk - surviving - self._bodies.keys()) and bool(changes - at_risk)
+            excusable = at_risk - surviving if has_other_history else set()
+            unavoidable |= excusable
+            avoidable |= items - excusable
+        return unavoidable - avoidable
+
+    def _excuse(self, items: set[str]) -> None:
+        if items:
+            self._site.note(f"# {len(items)} items of a history that had to be given up are lost")
+        self.excused += len(items)
+        self._at_risk.clear()
+        for owed in self.owed.values():
+            owed -= items
 
     def hold(self, host: Host, size: int = 100) -> bool:
         """Hand a message to the host's quarantine, as Postfix would. Return True if it was acknowledged."""

@@ -1,0 +1,118 @@
+"""One round of the operator from host to host: what each advises, and which conditions of that advice hold."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from raftcluster.status import CommandRow, ConditionRow, NextStep
+from tests.chaos.stories.hosts import Host
+from tests.chaos.stories.site import Site
+from tests.chaos.stories.traffic import Traffic, is_ok
+
+
+class Round:
+    """Each host is asked at most once."""
+
+    def __init__(self, site: Site, traffic: Traffic) -> None:
+        self._site = site
+        self._traffic = traffic
+        self.step = cache(Host.next_step)
+        self._status = cache(Host.status)
+
+    def troubled_hosts(self) -> list[Host]:
+        """Return the hosts in service that do not say OK. A failed service catches the eye first."""
+        hosts = [host for host in self._site.in_service if not self._is_done(host)]
+        return sorted(hosts, key=lambda each: (not each.has_failed and not self._is_unfit(each), not each.is_running))
+
+    def holds(self, condition: ConditionRow, asked: Host) -> bool:
+        """Return True if a condition in the step of the host `asked` holds."""
+        later_host = self._later_host(asked) if condition["host"] == "MEMBER" else None
+        host = later_host or self._site.hosts.get(condition["host"], asked if not condition["host"] else None)
+        if host not in self._site.in_service:
+            return condition["code"] in ("gone", "retired")
+        match condition["code"]:
+            case "stopped":
+                return self._is_stopped(host)
+            case "not-stopped":
+                return not self._is_stopped(host)
+            case "gone":
+                return self._is_unfit(host)
+            case "retired":
+                return False
+            case "complete":
+                return self._is_complete(host)
+            case "incomplete":
+                return not self._is_complete(host)
+            case "unlisted":
+                return self._is_complete(host) and asked.name not in self._members(host)
+            case "points-back":
+                return self._points_back(host, asked)
+            case "keep":
+                own = self._traffic.changes_on(host)
+                return not any(own < self._traffic.changes_on(each) for each in self._site.in_service)
+            case "later-host":
+                return self._later_host(asked) is not None
+            case "no-later-host":
+                return self._later_host(asked) is None
+            case "no-member":
+                return not any(map(self._has_cluster_data, self._site.in_service))
+            case "rosters-differ":
+                return self._site.has_different_rosters()
+            case "joined":
+                return self._is_complete(host) and self._status(host)["role"] != "learner"
+            case "repaired" | "lasts":  # This operator has no copies of files, and is patient.
+                return False
+        raise AssertionError(f"the operator does not know the condition {condition}")
+
+    def filled_in(self, command: CommandRow, asked: Host) -> CommandRow:
+        """Return the command with the name and the address of a host that `asked` does not know."""
+        later_host = self._later_host(asked) if command["host"] == "MEMBER" or "ADDRESS" in command["command"] else None
+        if later_host is None:
+            return command
+        return {
+            **command,
+            "host": command["host"].replace("MEMBER", later_host.name),
+            "command": command["command"].replace("ADDRESS", f"{later_host.name}:9777"),
+        }
+
+    def _members(self, host: Host) -> list[str]:
+        return [each["name"] for each in (self._status(host) or {}).get("members", [])]
+
+    def _is_done(self, host: Host) -> bool:
+        """The alarm about a member that is gone takes some seconds, so an OK does not count while one is listed."""
+        return is_ok(host) and {*self._members(host)} <= {each.name for each in self._site.in_service}
+
+    def _is_stopped(self, host: Host) -> bool:
+        return not host.is_running and (self.step(host) or {}).get("code") == "stopped"
+
+    def _is_unfit(self, host: Host) -> bool:
+        """Return True if the host does not run, and its own step says that no start or repair would help."""
+        code = "" if host.is_running else (self.step(host) or {}).get("code", "")
+        return code.startswith("member-") or code in ("quorum-lost", "data-lost")
+
+    def _is_complete(self, host: Host) -> bool:
+        """Return True if this host has a leader, and a link to every member."""
+        status = self._status(host)
+        return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
+
+    def _points_back(self, host: Host, asked: Host) -> bool:
+        """Return True if this host has a leader, and its step is about `asked` and asks for no choice."""
+        step: NextStep | None = self.step(host)
+        if step is None or not (self._status(host) or {}).get("leader"):
+            return False
+        codes = {condition["code"] for each in step["alternatives"] for condition in each["conditions"]}
+        return step["host"] == asked.name and "keep" not in codes
+
+    def _later_host(self, asked: Host) -> Host | None:
+        """Return a running host that `asked` does not list, and that has a change which `asked` lacks."""
+        if self._status(asked) is None:
+            return None
+        for host in self._site.in_service:
+            is_unlisted = host is not asked and host.name not in self._members(asked)
+            if is_unlisted and self._traffic.changes_on(host) - self._traffic.changes_on(asked):
+                return host
+        return None
+
+    def _has_cluster_data(self, host: Host) -> bool:
+        is_without_tables = self._status(host) is not None and not self._members(host)
+        return host.has_usable_data and not is_without_tables
