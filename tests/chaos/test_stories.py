@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.internal.launcher import Launcher
+from raftcluster.internal.steps import simple_step
 from tests.chaos.stories.events import Events
 from tests.chaos.stories.rules import Rule
 from tests.chaos.stories.runner import Failure, shrink
+from tests.chaos.stories.screen import missing_on_screen
 from tests.chaos.stories.story import TRAITS, WEIGHTS, Story, generate, parse
+from tests.chaos.stories.traffic import Traffic
 
 STORIES = [generate(seed) for seed in range(300)]
 
@@ -40,3 +44,31 @@ def test_shrinking_keeps_what_breaks_the_same_rule() -> None:
 
     failure = play(parse("3 roster firewall: kill mx2, stop mx1, renew mx3"))
     assert str(shrink(failure, partial(map, play)).story) == "1 roster: stop mx1"
+
+
+@pytest.mark.parametrize(
+    ("had", "surviving", "is_announced", "excused"),
+    [
+        ({"change/a", "change/b", "mail"}, {"change/a", "change/c"}, True, {"change/b", "mail"}),
+        ({"change/a", "change/b"}, {"change/a", "change/c"}, False, set()),
+        ({"change/a", "change/b"}, {"change/a"}, True, set()),
+        ({"change/a", "change/b"}, {"change/a", "check@example.org"}, True, set()),
+        ({"change/a", "mail"}, {"change/a", "change/c"}, True, set()),
+    ],
+    ids=["two histories", "not announced", "the later data was given up", "only a merged check", "only a lost file"],
+)
+def test_a_loss_is_excused_only_if_it_was_announced_and_unavoidable(
+    had: set[str], surviving: set[str], is_announced: bool, excused: set[str]
+) -> None:
+    traffic = Traffic(None)
+    traffic._bodies["mail"] = b""
+    traffic.owed.update(mx1=surviving, mx2=had)
+    traffic.announce_loss(["mx2"] if is_announced else [])
+    assert traffic._unavoidable_losses(surviving) == excused
+
+
+def test_a_screen_must_show_the_commands_of_its_step_in_their_alternatives() -> None:
+    step = simple_step("stopped", "the node is stopped", Launcher().start("mx1")).to_value()
+    assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# systemctl start raftcluster\n\n") == ""
+    assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# raftcluster serve\n\n")
+    assert missing_on_screen(step, "cause  the node is stopped: mx1# systemctl start raftcluster\n\n")
