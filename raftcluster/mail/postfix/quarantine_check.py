@@ -66,7 +66,7 @@ def no_quarantine_at(target: Endpoint, rule: Rule) -> Finding:
     """Return the finding about a rule that leads to an address at which the node runs no quarantine."""
     problem = f"Marked mail goes to {target}, where the node runs no quarantine, so it waits and bounces."
     return _finding(
-        "error", rule.setting, problem, f"Start the node with --quarantine {target}, or take the FILTER rule out."
+        "error", rule.setting, problem, f"Give the node --quarantine {target}, or take the FILTER rule out."
     )
 
 
