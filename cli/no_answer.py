@@ -30,7 +30,7 @@ def explaining_errors(timeout: float = math.inf) -> Iterator[None]:
         from raftcluster.lifecycle.stopped_host import explain  # It loads parts of a node, which takes time.
 
         step = explain(data_directory(), error, is_silent=is_silent)
-        error.remedy = step.to_remedy() if error.message in step.cause else f"{step.cause}; {step.to_remedy()}"
+        error.remedy = step.to_remedy() if step.cause == error.message else f"{step.cause}; {step.to_remedy()}"
         click.get_current_context().meta[ERROR_KEYS] = {"next_step": step.to_value()}
         raise
 

@@ -86,8 +86,11 @@ class Launcher:
         """Return the command `raftcluster` with these arguments."""
         usual = f"raftcluster {arguments}"
         line = usual
-        if host == self.me and self.directory != DIRECTORY:
-            line = f"raftcluster -C {shlex.quote(self.directory)} {arguments}"
+        if self.directory != DIRECTORY:
+            if host == self.me:
+                line = f"raftcluster -C {shlex.quote(self.directory)} {arguments}"
+            else:  # Only this host's directory is known.
+                text = "; ".join(filter(None, [f"name the data directory of {host} with -C", text]))
         return HostCommand(host, action, text, line, usual)
 
     def run_offline(self, host: str, arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.consensus.receipts import Evidence
-from raftcluster.errors import MissingPrivilege, RaftclusterError
+from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal import volumes
 from raftcluster.internal.launcher import UNIT, Launcher, lock_holder
@@ -26,7 +26,7 @@ from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
-from raftcluster.membership.advice import SOME_MEMBER, MemberStanding, restore_backup
+from raftcluster.membership.advice import MemberStanding, restore_backup
 from raftcluster.membership.reconciler import REMOVED
 from raftcluster.membership.stored_situation import stored_launcher, stored_step
 from raftcluster.storage import disk
@@ -56,7 +56,10 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         if not (path / "node.json").exists():
             return _without_node(path, error, launcher)
         directory = DataDirectory.look(path)
-        node = directory.read_node()
+        try:
+            node = directory.read_node()
+        except StorageFailed as damage:
+            return _without_identity(damage, launcher.me)
         return _with_node(directory, node)
     except RaftclusterError as obstacle:
         return _step_for_error("start-failed", obstacle, launcher.me)
@@ -83,8 +86,14 @@ def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     """Return the step for a node whose process runs, but does not answer."""
     with suppress(RaftclusterError):  # The host may have no node yet, or this user may not read its name.
         launcher = stored_launcher(path, DataDirectory.look(path).read_node())
-    cause = f"the node of {launcher.me} hangs, or its host is overloaded: {error.message}"
-    return simple_step("hangs", cause, launcher.restart(launcher.me))
+    cause = f"the node of {launcher.me} hangs, or its host is overloaded"
+    if not isinstance(error, NotRunning):  # The process has answered, and may know what holds its node up.
+        cause += f": {error.message}"
+    restart = launcher.restart(launcher.me)
+    if not launcher.has_service:  # systemd kills a process that does not end.
+        holder = lock_holder(path) or "PID"
+        restart = restart._replace(text=f"{restart.text}; if its process does not end, run kill -KILL {holder}")
+    return simple_step("hangs", cause, restart)
 
 
 def _with_node(directory: DataDirectory, node: Mapping[str, Any]) -> Step:
@@ -186,20 +195,28 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
 
     if failed := _failed_service(launcher):
         return failed
-    cause = f"{path} holds no node"
+    cause = f"{path} holds no node" if path.exists() else f"{path} does not exist"
     if marks or _setting(path, "peers"):
         cause += ", but this host has a list of peers, and joins them by itself"
         return simple_step("stopped", cause, launcher.start(me))
     choices = (
         "name another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
     )
-    as_gone = HostCommand(SOME_MEMBER, "look", f"follow raftcluster status there, and count {me} as lost for good")
-    alternatives = [
-        Alternative([HostCommand(me, "repair", choices)]),
-        Alternative([as_gone], [Condition("gone", me)]),
-        restore_backup(me, Condition("no-member")),
-    ]
+    alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_go_on_without_data(me)]
     return Step("no-node", cause, me, alternatives)
+
+
+def _without_identity(damage: RaftclusterError, me: str) -> Step:
+    """Return the step for a damaged node.json. Without that file, not even `rejoin` can use the directory."""
+    put_back = HostCommand(me, "repair", f"put an intact copy of {damage.subject} back, and start the node")
+    return Step("start-failed", damage.message, me, [Alternative([put_back]), *_go_on_without_data(me)])
+
+
+def _go_on_without_data(me: str) -> list[Alternative]:
+    """Return the alternatives of a former member that knows nothing of its cluster any more."""
+    text = "follow raftcluster status there, which counts this host as lost for good and says what that loses"
+    as_gone = Alternative([HostCommand("a running member", "look", text)], [Condition("gone", me)])
+    return [as_gone, restore_backup(me, Condition("no-member"))]
 
 
 def _setting(path: Path, name: str) -> str:

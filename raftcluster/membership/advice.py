@@ -242,7 +242,9 @@ def _start(situation: Situation, name: str) -> Step:
         if other in situation.refusals:
             detail += f": {situation.refusals[other]}"
     address = situation.addresses.get(name, "it")
-    network = HostCommand(name, "network", f"if that names no cause, repair the network path from {me} to {address}")
+    network = HostCommand(
+        name, "network", f"if that lists {me} and names no cause, repair the network path to {address}"
+    )
     alternatives = [
         Alternative([situation.launcher.start(name)], [Condition("stopped", name)]),
         Alternative([look_at(name), network], [Condition("not-stopped", name)]),

@@ -199,6 +199,19 @@ def test_a_volume_that_is_not_mounted_is_no_loss_of_data(
     assert step_of(tmp_path / "old/node")["code"] == "no-node"
 
 
+def test_a_wrong_directory_is_named_as_such(tmp_path: Path) -> None:
+    step = step_of(tmp_path / "typo")
+    assert step["cause"] == f"{tmp_path}/typo does not exist"
+    assert first_commands(step)[0].startswith("name another directory with -C")
+
+
+def test_a_node_without_its_identity_is_not_told_to_rejoin(path: Path) -> None:
+    (path / "node.json").write_text("")
+    step = step_of(path)
+    assert "node.json is damaged" in step["cause"]
+    assert [each["commands"][0]["action"] for each in step["alternatives"]] == ["repair", "look", "restore"]
+
+
 def test_a_directory_that_is_in_use_is_not_called_stopped(path: Path) -> None:
     with DataDirectory.open(path):
         step = step_of(path)
@@ -215,7 +228,8 @@ def test_a_node_that_hangs_is_to_be_restarted(tmp_path: Path, monkeypatch: pytes
         monkeypatch.setattr(limits, "CALL_SECONDS", 0.1)
         step = step_of(node.directory)
         assert (step["code"], step["command"]) == ("hangs", "systemctl restart raftcluster")
-        assert "hangs" in run(node.directory, "health", "--timeout", "0.1").stdout
+        assert first_commands(step)[0].endswith(f"kill -KILL {node.pid}")
+        assert "the node of mx1 hangs" in run(node.directory, "health", "--timeout", "0.1").stdout
         with pytest.raises(raftcluster.NotRunning, match=r"the node hangs.*restart"):
             raftcluster.Client(node.directory / "control.sock", timeout=0.1).members.list()
     finally:

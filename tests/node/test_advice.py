@@ -13,6 +13,7 @@ from raftcluster import Node, NodeHealth
 from raftcluster.cli.step_lines import step_lines
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.internal import limits
+from raftcluster.internal.launcher import Launcher
 from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.alarm import ClusterAlarm
@@ -329,6 +330,12 @@ def test_every_alternative_that_gives_up_a_cluster_names_its_loss() -> None:
                 assert alternative["loss"], situation
 
 
+def test_a_command_for_another_host_does_not_assume_the_usual_directory_if_this_host_has_another() -> None:
+    launcher = Launcher("mx1", "/srv/node")
+    assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
+    assert launcher.run("mx2", "verify").text == "name the data directory of mx2 with -C"
+
+
 def test_the_screen_shows_the_step_of_a_node_of_release_0_4() -> None:
     remove = NextStep(
         cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
@@ -371,6 +378,18 @@ def test_a_lost_address_explains_an_alarm_even_while_the_links_last() -> None:
     alarms = [ClusterAlarm("quarantine-copies", "mx2", "held messages left to fetch")]
     assert first_step(sample.situation(()), alarms).code == "address-changed"
     assert first_step(replace(sample, peers={}).situation(()), alarms).code == "quarantine-copies"
+
+
+def test_a_host_that_has_lost_its_address_is_not_ok_unless_it_is_alone() -> None:
+    sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
+    assert [each.alarm.title for each in of_node(sample, ())] == ["lookup mx1"]
+    assert list(of_node(replace(sample, peers={}), ())) == []
+
+
+def test_two_hosts_that_both_know_an_obstacle_do_not_send_the_operator_to_each_other() -> None:
+    alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx0", "mx1")]
+    (command,) = first_step(sample_of(2).situation(()), alarms).alternatives[0].commands
+    assert (command.host, command.text) == ("mx1", "correct DNS")
 
 
 def test_the_known_cause_of_another_host_comes_before_a_guess() -> None:

@@ -50,3 +50,4 @@ def test_a_member_that_is_known_by_its_ip_address_advertises_the_new_one() -> No
     change, restart = step.alternatives[0].commands
     assert "RAFTCLUSTER_ADVERTISE=192.0.2.31:9777" in change.text
     assert restart.line == "systemctl restart raftcluster"
+    assert step.to_value()["command"] == ""

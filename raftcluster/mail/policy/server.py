@@ -421,9 +421,10 @@ def parse_listen(listen: str) -> tuple[str, int | None]:
 
 def _refusal(error: OSError, listen: str) -> Refusal:
     if error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
-        return AddressInUse(
-            f"cannot listen at {listen}: {error.strerror}", subject=listen, remedy="choose another with --policy"
-        )
+        remedy = "choose another with --policy, and name that in the mail server's configuration"
+        if error.errno == errno.EADDRINUSE:
+            remedy = f"stop the process that has this address (`ss -lnp` shows it), or {remedy}"
+        return AddressInUse(f"cannot listen at {listen}: {error.strerror}", subject=listen, remedy=remedy)
     if error.errno in (errno.EACCES, errno.EPERM):
         folder = "use a folder of the node's user: install -d -o USER -g postfix -m 750 /var/spool/postfix/raftcluster"
         remedy = folder if listen.startswith("unix:") else "choose a port above 1023, or run as root"

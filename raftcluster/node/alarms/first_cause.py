@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
 from raftcluster.membership.advice import Situation, look_at, next_step
 from raftcluster.node.alarms.alarm import ClusterAlarm
 
@@ -15,7 +15,7 @@ _CONSEQUENCES: Final = (
 )
 """These alarms may follow from any other, and from those that stand before them."""
 _OBSTACLES: Final = ("firewall-foreign", "lookup")
-"""These alarms explain why a member is missing, on whichever host they are raised."""
+"""These alarms explain why members cannot connect, on whichever host they are raised."""
 _NEEDING_ALL_MEMBERS: Final = ("certificate-expiring", "quarantine-copies", "tables-differ")
 """The commands that end these alarms may be refused while a member is still joining."""
 _ARGUMENTS: Final = {
@@ -39,13 +39,17 @@ def first_step(
     """
     if situation.obstacle is not None:  # Even while all links last, it keeps out new connections, as for held mail.
         return situation.obstacle
-    if step := next_step(situation):
-        return _obstacle_elsewhere(situation, alarms) or step
+    if step := _obstacle_elsewhere(situation, alarms) or next_step(situation):
+        return step
     if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=_rank)
     if alarm.code == "forming" and absent:
         return _complete_roster(situation, sorted(absent))
+
+    if alarm.code in _OBSTACLES:  # This host has that alarm, too. The others may have it for another cause.
+        own = next(each for each in alarms if each.code in _OBSTACLES and each.subject == situation.me)
+        return simple_step(own.code, own.text, *_commands_for(situation, own, situation.me))
 
     host = alarm.subject if alarm.subject in situation.standings else situation.me
     subjects = {each.subject for each in alarms if each.code == alarm.code}
@@ -62,11 +66,12 @@ def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
 
 
 def _obstacle_elsewhere(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
-    """Return the step to another host whose alarm explains a missing member, or None if there is no such alarm."""
-    for alarm in sorted(alarms):
-        if alarm.code in _OBSTACLES and alarm.subject != situation.me:
-            return Step(alarm.code, alarm.text, alarm.subject, [Alternative([look_at(alarm.subject)])])
-    return None
+    """Return the step to another host that knows an obstacle, or None if none does, or if this host does, too."""
+    obstacles = sorted(alarm for alarm in alarms if alarm.code in _OBSTACLES)
+    if not obstacles or any(alarm.subject == situation.me for alarm in obstacles):
+        return None
+    first = obstacles[0]
+    return simple_step(first.code, first.text, look_at(first.subject))
 
 
 def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[HostCommand]:

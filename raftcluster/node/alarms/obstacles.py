@@ -68,4 +68,6 @@ def announce_address(launcher: Launcher, me: str, lost: LostAddress) -> Step:
         text = f"set RAFTCLUSTER_ADVERTISE={address} in /etc/default/raftcluster"
     else:
         text = f"give the node the option --advertise {address}"
-    return simple_step("address-changed", cause, HostCommand(me, "repair", text), launcher.restart(me))
+    # The step's single shell line stays empty, because a restart alone would change nothing.
+    restart = launcher.restart(me)._replace(usual_line="")
+    return simple_step("address-changed", cause, HostCommand(me, "repair", text), restart)

@@ -96,9 +96,12 @@ class Round:
         return bool(status and status["leader"] and all(each["linked"] for each in status["members"]))
 
     def _points_back(self, host: Host, asked: Host) -> bool:
-        """Return True if this host has a leader, and its step is about `asked` and asks for no choice."""
+        """Return True if this host has a leader, misses no other voter, and its step is only about `asked`."""
         step: NextStep | None = self.step(host)
         if step is None or not (self._status(host) or {}).get("leader"):
+            return False
+        others = [each for each in self._status(host)["members"] if each["name"] != asked.name]
+        if not all(each["linked"] or each["role"] == "observer" for each in others):
             return False
         codes = {condition["code"] for each in step["alternatives"] for condition in each["conditions"]}
         return step["host"] == asked.name and "keep" not in codes
