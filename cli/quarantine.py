@@ -161,7 +161,7 @@ def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -
             done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, again=again))
     except Rejected as error:
         if error.code == "quarantine-delivered":
-            error.message = f"Postfix has accepted this message already, so {error.message}"
+            error.message = f"it was handed to Postfix already, so {error.message}"
             error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
         raise
     except OutcomeUnknown as error:

@@ -55,7 +55,7 @@ def stops(cluster, number):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
     assert isinstance(failure, Excluded) and f"mx{number} was put back" in str(failure)
     cluster.stop(number)
-    with pytest.raises(Excluded, match=r"raftcluster (rejoin|recover)"):
+    with pytest.raises(Excluded, match=r"raftcluster (-C \S+ )?(rejoin|recover)"):
         cluster.start(number)
 
 

@@ -79,12 +79,12 @@ def test_a_wrong_request_id_is_told_how_to_make_one(single: Cluster, given: Any,
 def test_status_beside_a_node_without_sockets_points_to_the_service(single: Cluster) -> None:
     done = commands.run(single.path(0), "status")
     assert done.returncode == 7
-    assert f"process {os.getpid()} uses the directory" in done.stderr
-    assert "raftcluster.Service" in done.stderr
-    assert "raftcluster serve" not in done.stderr
+    assert f"process {os.getpid()} uses {single.path(0)}" in done.stdout
+    assert "raftcluster.Service" in done.stdout
+    assert " serve" not in done.stdout
 
     single.stop(0)
-    assert "raftcluster serve" in commands.run(single.path(0), "status").stderr
+    assert f"raftcluster -C {single.path(0)} serve" in commands.run(single.path(0), "status").stdout
     single.start(0)
 
 

@@ -387,12 +387,13 @@ def test_a_host_that_has_lost_its_address_is_not_ok_unless_it_is_alone() -> None
 
 
 def test_two_hosts_that_both_know_an_obstacle_do_not_send_the_operator_to_each_other() -> None:
-    alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx0", "mx1")]
-    (command,) = first_step(sample_of(2).situation(()), alarms).alternatives[0].commands
-    assert (command.host, command.text) == ("mx1", "correct DNS")
+    alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx1", "mx2")]
+    (command,) = first_step(replace(sample_of(2), name="mx2").situation(()), alarms).alternatives[0].commands
+    assert (command.host, command.text) == ("mx2", "correct DNS")
 
 
 def test_the_known_cause_of_another_host_comes_before_a_guess() -> None:
     alarms = [ClusterAlarm("member-down", "mx3", "mx3 is down"), ClusterAlarm("firewall-foreign", "mx2", "it drops")]
     step = first_step(sample_of(3).situation(["id3"]), alarms)
     assert (step.code, step.host, step.if_gone) == ("firewall-foreign", "mx2", None)
+    assert first_step(sample_of(3).situation(["id2"]), alarms).code == "member-silent", "that host is down by now"

@@ -229,7 +229,7 @@ def test_a_client_that_does_not_read_is_disconnected(
 def test_a_missing_node_is_reported_with_path_and_remedy(tmp_path: Path) -> None:
     with pytest.raises(NotRunning) as raised:
         Client(tmp_path / "no" / "control.sock").status()
-    assert str(tmp_path) in str(raised.value) and "raftcluster serve" in str(raised.value)
+    assert str(tmp_path) in str(raised.value) and f"raftcluster -C {tmp_path}/no serve" in str(raised.value)
 
 
 def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, node: LocalNode) -> None:

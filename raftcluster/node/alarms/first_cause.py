@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
-from raftcluster.membership.advice import Situation, look_at, next_step
+from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step
 from raftcluster.node.alarms.alarm import ClusterAlarm
 
 _CONSEQUENCES: Final = (
@@ -39,17 +39,13 @@ def first_step(
     """
     if situation.obstacle is not None:  # Even while all links last, it keeps out new connections, as for held mail.
         return situation.obstacle
-    if step := _obstacle_elsewhere(situation, alarms) or next_step(situation):
+    if step := _alarmed_obstacle(situation, alarms) or next_step(situation):
         return step
     if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=_rank)
     if alarm.code == "forming" and absent:
         return _complete_roster(situation, sorted(absent))
-
-    if alarm.code in _OBSTACLES:  # This host has that alarm, too. The others may have it for another cause.
-        own = next(each for each in alarms if each.code in _OBSTACLES and each.subject == situation.me)
-        return simple_step(own.code, own.text, *_commands_for(situation, own, situation.me))
 
     host = alarm.subject if alarm.subject in situation.standings else situation.me
     subjects = {each.subject for each in alarms if each.code == alarm.code}
@@ -65,10 +61,15 @@ def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
     return _CONSEQUENCES.index(alarm.code) if alarm.code in _CONSEQUENCES else -1, alarm.urgency
 
 
-def _obstacle_elsewhere(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
-    """Return the step to another host that knows an obstacle, or None if none does, or if this host does, too."""
-    obstacles = sorted(alarm for alarm in alarms if alarm.code in _OBSTACLES)
-    if not obstacles or any(alarm.subject == situation.me for alarm in obstacles):
+def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
+    """Return the step for a running host that has an alarm about an obstacle, or None if there is no such host."""
+    # The alarms of a member that is down stay, although their cause may be gone.
+    running = situation.having(MemberStanding.UP)
+    obstacles = sorted(alarm for alarm in alarms if alarm.code in _OBSTACLES and alarm.subject in running)
+    for alarm in obstacles:
+        if alarm.subject == situation.me:  # It comes first, so that two hosts do not point at each other.
+            return simple_step(alarm.code, alarm.text, *_commands_for(situation, alarm, situation.me))
+    if not obstacles:
         return None
     first = obstacles[0]
     return simple_step(first.code, first.text, look_at(first.subject))

@@ -128,7 +128,8 @@ def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Pa
         assert check(node) == "defer"
         eventually(lambda: check(node) == "pass")
         eventually(lambda: "40 days behind the clock of mx1" in alarm(node))
-        assert "members confirm-clock" in node.status()["next_step"]["cause"]
+        (alternative,) = node.status()["next_step"]["alternatives"]
+        assert "members confirm-clock" in alternative["commands"][0]["text"]
         for wrong in (another_day, "YYYY-MM-DD"):
             with pytest.raises(Rejected, match=wrong):
                 node.members.confirm_clock(wrong)
