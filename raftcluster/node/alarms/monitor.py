@@ -55,7 +55,7 @@ RETRY_SECONDS: Final = (5.0, 30.0)
 LOOKUP_SECONDS: Final = 60.0
 """The host names of the peers are looked up at this interval while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
-"""They are looked up at this interval while a name is missing, or a link to a member that is no observer."""
+"""They are looked up at this interval while a name, this host's address or a link to a voter is missing."""
 
 
 class AlarmMonitor(Background):
@@ -214,7 +214,8 @@ class AlarmMonitor(Background):
             self._begin("publish", partial(self._publish, unpublished))
 
         is_linked_to_all = sample.addresses.keys() <= {*sample.links, *sample.observers}
-        interval = LOOKUP_SECONDS if is_linked_to_all and not sample.unresolved else LOOKUP_AGAIN_SECONDS
+        is_well = is_linked_to_all and not sample.unresolved and sample.lost_address is None
+        interval = LOOKUP_SECONDS if is_well else LOOKUP_AGAIN_SECONDS
         if now - self._looked_up >= interval:
             self._looked_up = now
             self._begin("lookup", self._sampler.look_up)

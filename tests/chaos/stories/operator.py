@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from raftcluster.errors import Unavailable
 from raftcluster.status import AlternativeRow, CommandRow, NextStep
-from tests.chaos.stories.hosts import LMTP_PORT, START, Host
+from tests.chaos.stories.hosts import LMTP_PORT, START, Host, Outcome
 from tests.chaos.stories.round import Round
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
-from tests.chaos.stories.site import CLUSTER, Site, looks
+from tests.chaos.stories.site import Site, looks
 from tests.chaos.stories.traffic import Traffic
 
 MOST_STEPS = 5
@@ -154,12 +155,16 @@ class Operator:
                     # Only a start can show that a node is unable to run. `status` must then have another step.
                     if site.type(host, command["command"]).code and (host.next_step() or {}).get("code") == "stopped":
                         raise Violation(Rule.ADVICE, f"{host.name} has failed to start, and only advises a start")
+                case "enter-token":
+                    done = site.type(host, command["command"], output)
+                    # Only a try can show a firewall that no node reads. The error says to check the network.
+                    if done.code == Unavailable.exit_code and site.has_unknown_firewall():
+                        site.remove_obstacles()
+                        done = site.type(host, command["command"], output)
+                    _check_accepted(command, done)
                 case _:
-                    done = site.type(
-                        host, command["command"], output if command["action"] == "enter-token" else CLUSTER
-                    )
-                    if done.code:
-                        raise Violation(Rule.ADVICE, f"refused on {host.name}: {command}: {done.errors.strip()}")
+                    done = site.type(host, command["command"])
+                    _check_accepted(command, done)
                     output = done.output
         if choice.step["code"] == "firewall-foreign":
             choice.asked.faults.discard("blocked")
@@ -189,6 +194,11 @@ class Operator:
         if others and not any(each.variables["RAFTCLUSTER_QUARANTINE"] for each in others):
             return others[0]
         return None
+
+
+def _check_accepted(command: CommandRow, done: Outcome) -> None:
+    if done.code:
+        raise Violation(Rule.ADVICE, f"refused on {command['host']}: {command['command']}: {done.errors.strip()}")
 
 
 def _is_running_stop(host: Host | None, command: CommandRow, step: NextStep) -> bool:

@@ -190,6 +190,9 @@ class Site:
         is_blocked = "blocked" in host.faults and not self.firewall_option
         return is_blocked or not self._has_names or self._has_moved(host)
 
+    def has_unknown_firewall(self) -> bool:
+        return bool(self.firewall_option) and any("blocked" in each.faults for each in self.in_service)
+
     def has_obstacle(self) -> bool:
         return not self._has_names or any("blocked" in each.faults or self._has_moved(each) for each in self.in_service)
 
