@@ -262,7 +262,7 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         why = "; ".join(each.message for each in errors) or "it knows no other member"
         remedy = _RECOVER if is_untouched else f"run it again; if no member answers, {_RECOVER}"
         if errors:
-            remedy += f". If they run, check the network path to them"
+            remedy += ". If they run, check the network path to them"
             remedy += f". If {name} was removed, firewalls keep it out; {_INVITE.format(name)}"
         return Unavailable(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))
