@@ -229,7 +229,7 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
     serving = four.start(2, "mx2 elsewhere", words, tmp_path / "elsewhere.log")
     try:
         eventually(lambda: alarms(second).get("alone", ""), 60, f"nobody lets it in: {serving.tail()}")
-        assert f"on mx1: raftcluster members move mx2 {elsewhere}:{PORT}" in second.command("status").stdout
+        assert f"mx1# raftcluster members move mx2 {elsewhere}:{PORT}" in second.command("status").stdout
         assert not four.listens(1, PORT, origin=2), "to the firewall it is a stranger"
         moved = first.command("members", "move", "mx2", f"{elsewhere}:{PORT}", "--reason", "a new rack", timeout=60)
         assert moved.returncode == 0, moved.stderr
