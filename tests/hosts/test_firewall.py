@@ -426,6 +426,22 @@ def test_foreign_tables_raise_an_alarm_and_are_not_changed(fixture: ReconcilerFi
     assert foreign in fixture.kernel.objects
 
 
+def test_the_alarm_about_a_foreign_table_begins_and_ends_on_a_node_that_is_behind(fixture: ReconcilerFixture) -> None:
+    def alarms_after_a_step() -> list[str]:
+        with pytest.raises(Unavailable):
+            fixture.reconciler.step()
+        return list(fixture.reconciler.troubles())
+
+    foreign = {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}
+    fixture.reconciler.step()
+    fixture.wanted = None
+    fixture.kernel.objects.append(foreign)
+    assert alarms_after_a_step() == ["firewall-foreign"]
+    fixture.kernel.objects.remove(foreign)
+    assert alarms_after_a_step() == []
+    assert fixture.reconciler.obstacles == []
+
+
 def test_a_failing_firewall_is_reported_once_and_recovers(fixture: ReconcilerFixture) -> None:
     fixture.kernel.failure = MissingPrivilege("nft is not permitted to this user")
     fixture.reconciler.prepare({"n2": "192.0.2.2"})

@@ -133,6 +133,7 @@ class FirewallReconciler(Background):
             self._prepared = None
         except Unavailable:
             if self._prepared is None:
+                self._check_foreign_rules_only()
                 raise
             # A node that has just joined learns nothing newer before a member links to it.
             wanted = self._prepared
@@ -144,14 +145,10 @@ class FirewallReconciler(Background):
                 return
             try:
                 found = self._reconcile(table)
-                versions = {4 if "." in each else 6 for each in wanted.links.values() or table.sources}
-                foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
+                foreign = self._check_foreign_rules(wanted.links.values() or table.sources)
             except Refusal as error:
                 self._fail(error)
                 return
-            self.obstacles = [each for each in foreign if each.is_certain]
-            blocking = "; ".join(map(str, self.obstacles))
-            self._troubles = {"firewall-foreign": blocking} if blocking else {}
             self._state = {
                 "table": self.table,
                 "port": self.port,
@@ -165,6 +162,25 @@ class FirewallReconciler(Background):
     def _step(self) -> float:
         self.step()
         return INTERVAL_SECONDS
+
+    def _check_foreign_rules_only(self) -> None:
+        """Check the rules of other programs while the members are not known. They may be why the node is behind."""
+        with self._lock:
+            if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table ends that alarm.
+                return
+            try:
+                self._check_foreign_rules(self._known.addresses())
+            except Refusal as error:
+                self._fail(error)
+
+    def _check_foreign_rules(self, sources: Iterable[str]) -> list[Obstacle]:
+        """Return the chains that may keep out these addresses, and raise or end the alarm about the certain ones."""
+        versions = {4 if "." in each else 6 for each in sources}
+        foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
+        self.obstacles = [each for each in foreign if each.is_certain]
+        blocking = "; ".join(map(str, self.obstacles))
+        self._troubles = {"firewall-foreign": blocking} if blocking else {}
+        return foreign
 
     def _reconcile(self, table: NodeTable) -> KernelTable | None:
         """Make the kernel's table equal to `table`. Returns the one before."""
