@@ -70,6 +70,8 @@ class ConditionRow(TypedDict):
     host: str
     """The condition is about this host. It is empty if the condition is about none."""
     text: str
+    members: NotRequired[list[str]]
+    """With `later-host` and `no-later-host`, these are the members that `host` knows."""
 
 
 class CommandRow(TypedDict):

@@ -22,8 +22,8 @@ _CONDITIONS: Final[dict[ConditionCode, str]] = {
     "unlisted": "raftcluster status on {host} does not list {asked}",
     "points-back": "raftcluster status on {host} has a leader, misses no voter but {asked}, and only points back to it",
     "keep": "you choose to keep the data of {host}",
-    "later-host": "the cluster has a host that raftcluster status on {host} does not list",
-    "no-later-host": "raftcluster status on {host} lists all hosts of the cluster",
+    "later-host": "the cluster has a host other than {members} (called MEMBER here)",
+    "no-later-host": "the cluster has no host other than {members}",
     "no-member": "no member with the cluster's data is left",
     "other-host": "a host that is no member any more still runs with the cluster's data",
     "rosters-differ": "the hosts have different lists of peers or different secrets",
@@ -41,9 +41,18 @@ class Condition(NamedTuple):
     """The condition is about this host, if about any."""
     asked: str = ""
     """This is the host that gives the advice, if the words need it. Other members show them in their alarms, too."""
+    members: Sequence[str] = ()
+    """These are the members that `host` knows, if the condition needs them. A stopped host shows them nowhere else."""
 
     def __str__(self) -> str:
-        return _CONDITIONS[self.code].format(host=self.host, asked=self.asked)
+        return _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=" or ".join(self.members))
+
+    def to_value(self) -> ConditionRow:
+        """Return the condition as the status has it."""
+        row = ConditionRow(code=self.code, host=self.host, text=str(self))
+        if self.members:
+            row["members"] = list(self.members)
+        return row
 
 
 class HostCommand(NamedTuple):
@@ -78,7 +87,7 @@ class Alternative:
     def to_value(self) -> AlternativeRow:
         """Return the alternative as the status has it."""
         return AlternativeRow(
-            conditions=[ConditionRow(code=each.code, host=each.host, text=str(each)) for each in self.conditions],
+            conditions=[each.to_value() for each in self.conditions],
             commands=[
                 CommandRow(host=each.host, action=each.action, text=each.text, command=each.line)
                 for each in self.commands

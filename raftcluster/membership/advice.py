@@ -393,12 +393,11 @@ def _recover(situation: Situation) -> Step:
     alternatives = [Alternative(commands, (), loss)]
     # A host may have joined a recovered cluster. And no member can show a sole survivor that it was put back.
     if situation.is_superseded or (survivors == [me] and others):
-        alternatives = [Alternative(commands, [Condition("no-later-host", me)], loss)]
-        later_host = Condition("later-host", me)
-        if situation.is_superseded:
-            alternatives += _join(situation, SOME_MEMBER, later_host, loss=_only_on(situation, me))
-        else:
-            alternatives.append(Alternative([look_at("that host")], [later_host]))
+        members = sorted(situation.standings)
+        alternatives = [
+            Alternative(commands, [Condition("no-later-host", me, members=members)], loss),
+            *_join(situation, SOME_MEMBER, Condition("later-host", me, members=members), loss=_only_on(situation, me)),
+        ]
     # A host with outdated data may have missed that the survivor was removed.
     if_gone = _stop_retired(situation, host) if host != me and situation.standings[me] in _LOST else None
     return Step("quorum-lost", f"{cause}, so {host} must begin a new cluster", host, alternatives, if_gone)

@@ -303,7 +303,16 @@ def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
     step = advised(Situation("mx3", standings, standings, standings))
     assert "mx3# raftcluster recover" in typed(alternative_if(step, "no-later-host mx3"))
-    assert alternative_if(step, "later-host mx3")["loss"] is None
+    assert alternative_if(step, "later-host mx3", "incomplete MEMBER")["loss"] is None
+    assert "MEMBER# raftcluster invite mx3" in typed(alternative_if(step, "later-host mx3", "complete MEMBER"))
+
+
+def test_a_stopped_host_names_the_members_that_it_knows_before_it_is_recovered() -> None:
+    standings = {"mx1": MemberStanding.EMPTY, "mx2": MemberStanding.DAMAGED}
+    step = advised(Situation("mx2", standings, standings, standings))
+    (condition,) = alternative_if(step, "no-later-host mx2")["conditions"]
+    assert condition["members"] == ["mx1", "mx2"]
+    assert condition["text"] == "the cluster has no host other than mx1 or mx2"
 
 
 ELSEWHERE = [each for each in MemberStanding if each not in (MemberStanding.REMOVED, MemberStanding.MOVED)]

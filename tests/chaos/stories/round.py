@@ -111,13 +111,27 @@ class Round:
 
     def _later_host(self, asked: Host) -> Host | None:
         """Return a running host that `asked` does not list, and that has a change which `asked` lacks."""
-        if self._status(asked) is None:
+        known = self._known_members(asked)
+        if not known:
             return None
         for host in self._site.in_service:
-            is_unlisted = host is not asked and host.name not in self._members(asked)
-            if is_unlisted and self._traffic.changes_on(host) - self._traffic.changes_on(asked):
+            if host.name not in {*known, asked.name} and self._traffic.changes_on(host) - self._history(asked):
                 return host
         return None
+
+    def _known_members(self, asked: Host) -> set[str]:
+        """Return the members that a host lists, in its status or in the conditions of its step."""
+        known = set(self._members(asked))
+        for alternative in (self.step(asked) or {}).get("alternatives", ()):
+            for condition in alternative["conditions"]:
+                known.update(condition.get("members", ()))
+        return known
+
+    def _history(self, host: Host) -> set[str]:
+        """Return the changes that a host has. Of a stopped host, the operator remembers how old its data is."""
+        if self._status(host) is None:
+            return {item for item in self._traffic.owed[host] if item.startswith("change/")}
+        return self._traffic.changes_on(host)
 
     def _unknown_host(self, asked: Host) -> Host | None:
         """Return the host that `asked` calls MEMBER. If `asked` has no data, that is any running host with some."""
