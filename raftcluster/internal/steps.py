@@ -110,10 +110,14 @@ class Step:
     """The likeliest one comes first."""
     if_gone: Step | None = None
     """This is the step to take instead if `host` or its data is lost for good."""
+    shortcut: Alternative | None = None
+    """This does the work of the likeliest alternative and of later steps, under further conditions."""
 
     def all_alternatives(self) -> list[Alternative]:
         """Return the alternatives of this step and of `if_gone`. Those that lose nothing come first."""
         alternatives = list(self.alternatives)
+        if self.shortcut is not None:
+            alternatives.insert(0, self.shortcut)
         if self.if_gone is not None:
             gone = Condition("gone", self.host)
             alternatives += [

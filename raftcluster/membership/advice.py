@@ -26,6 +26,8 @@ from raftcluster.membership.manifests import is_endorsed
 
 SOME_MEMBER: Final = "MEMBER"
 """This stands for a host whose name this host does not know."""
+_MAX_STARTS: Final = 4
+"""One alternative starts at most this many members, because dozens of observers may be silent."""
 
 
 class MemberStanding(Enum):
@@ -133,7 +135,10 @@ def next_step(situation: Situation) -> Step | None:
         return None
     if situation.obstacle is None and _knows_too_little(situation):
         return _defer(situation)
-    return step_for(situation, in_order[0])
+    step = step_for(situation, in_order[0])
+    if step.code == MemberStanding.SILENT.code:
+        return replace(step, shortcut=_start_all(situation))
+    return step
 
 
 def step_for(situation: Situation, name: str) -> Step:
@@ -259,6 +264,15 @@ def _start(situation: Situation, name: str) -> Step:
         conditions = [Condition("unlisted", name, me), Condition("complete", name)]
         alternatives.append(Alternative(_rejoin_with_token(situation, me, name), conditions, _only_on(situation, me)))
     return _step(situation, name, name, alternatives, detail=detail, if_gone=_if_gone(situation, name))
+
+
+def _start_all(situation: Situation) -> Alternative | None:
+    """Return the alternative that starts several silent members at once, or None if only one is silent."""
+    silent = situation.having(MemberStanding.SILENT)[:_MAX_STARTS]
+    if len(silent) < 2:
+        return None
+    commands = [situation.launcher.start(name) for name in silent]
+    return Alternative(commands, [Condition("stopped", name) for name in silent])
 
 
 def _wait_for_link(situation: Situation, name: str) -> Step:

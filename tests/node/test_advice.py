@@ -448,3 +448,13 @@ def test_a_damaged_host_is_offered_a_replacement_only_if_the_others_could_endors
     step = advised(Situation("mx2", standings, voters, voters, observers))
     assert step["host"] == "mx1"
     assert (alternative_if(step, "points-back mx1") is not None) == may_be_replaced
+
+
+def test_members_that_are_all_stopped_are_started_in_one_step() -> None:
+    voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
+    step = advised(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
+    both, one, *_ = step["alternatives"]
+    assert both == alternative_if(step, "stopped mx2", "stopped web")
+    assert typed(both) == [f"mx2# {START}", f"web# {START}"]
+    assert one == alternative_if(step, "stopped mx2")
+    assert (step["host"], step["command"]) == ("mx2", START), "a script for release 0.4 needs only one host"
