@@ -46,6 +46,14 @@ class Evidence:
         """Return for each member the highest index that its disk must hold, according to its receipt."""
         return {member: max(receipt.values(), default=0) for member, receipt in self.receipts.items()}
 
+    def has_lost_entries_of(self, holder: str, member: str, receipt: Receipt) -> bool:
+        """Return True if `member`, whose receipt is now `receipt`, was rolled back further than `holder`.
+
+        The two must have had no link since. The receipt's index for `holder` then shows how far `member` went back.
+        """
+        is_rolled_back = not is_covered(self.receipts.get(member, {}), by=receipt)
+        return is_rolled_back and receipt.get(holder, 0) < self.promised_indexes().get(holder, 0)
+
     def to_value(self) -> dict[str, Any]:
         """Return a copy that consists of plain values."""
         return {"receipts": dict(self.receipts), "excluded": dict(self.excluded), "forked": list(self.forked)}

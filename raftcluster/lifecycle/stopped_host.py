@@ -74,10 +74,7 @@ def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> 
     stored = read_object(directory.path / RECEIPTS) or {}
     evidence = Evidence.from_value(stored) if stored.get("cluster_id") == node["cluster_id"] else None
     if evidence is not None and node["node_id"] in evidence.excluded:
-        promised = evidence.promised_indexes()
-        return stored_step(
-            directory, node, MemberStanding.DAMAGED, ask=True, damaged=evidence.excluded, promised=promised
-        )
+        return stored_step(directory, node, MemberStanding.DAMAGED, ask=True, evidence=evidence)
     return None
 
 

@@ -329,6 +329,10 @@ def _choose(situation: Situation, name: str) -> Step:
         Alternative([look_at(name)], [keep_other], own_side),
         Alternative(_rejoin_with_token(situation, me, name), [keep_other, Condition("unlisted", name, me)], own_side),
     ]
+    # The other side has never met this stopped host, and so has no step that would replace it.
+    if situation.standings[me] is MemberStanding.DAMAGED and situation.can_change_members(MemberStanding.FORKED):
+        rejoin = _rejoin_with_token(situation, me, name, is_member=True)
+        alternatives.append(Alternative(rejoin, [keep_other, Condition("points-back", name, me)], own_side))
     if keeper not in situation.unreadable:
         alternatives.append(Alternative(commands, [Condition("keep", keeper)], _only_on(situation, *losers)))
     return _step(situation, name, name, alternatives, if_gone=_if_gone(situation, name))

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
+from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import Member, rejected
@@ -47,6 +48,14 @@ class OnlyThere(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.kind} that would be lost with {self.member}: {self.number}"
+
+
+class StatusAnswer(NamedTuple):
+    """What a running member tells a stopped node about itself."""
+
+    status: NodeStatus
+    receipt: Receipt | None
+    """This is the member's own receipt. It is None if the member runs release 0.5.0 or an earlier one."""
 
 
 class CountedFiles(Protocol):
@@ -85,7 +94,7 @@ def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, byte
     return ""
 
 
-def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keystore, origin: str) -> NodeStatus | None:
+def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keystore, origin: str) -> StatusAnswer | None:
     """Return the status of a running member, or None if it is still starting. The question comes from a stopped node.
 
     `greeting` is the member's own, and `keystore` that of the stopped node, which connects from the host `origin`.
@@ -98,7 +107,7 @@ def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keysto
     with closing(dial_member(trust, node_id, STATUS, lambda sock: None, origin).stream) as stream:
         stream.send({})
         answer = stream.receive()
-    return answer["status"] if answer else None
+    return StatusAnswer(answer["status"], answer.get("receipt")) if answer else None
 
 
 def changes_only_on(
@@ -110,9 +119,9 @@ def changes_only_on(
     not say so.
     """
     try:
-        status = ask_for_status(member.node_id, greeting, keystore, origin)
+        answer = ask_for_status(member.node_id, greeting, keystore, origin)
     except (RaftclusterError, OSError) as error:
         log.warning("%s runs, and may have later changes, but cannot be asked: %s", member.name, error)
         return None
-    later = status["commit_index"] - last_index if status else 0
+    later = answer.status["commit_index"] - last_index if answer else 0
     return OnlyThere(member.name, "committed log entries", later) if later > 0 else None

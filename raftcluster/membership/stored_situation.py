@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftcluster.consensus.receipts import Evidence, Receipt
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
@@ -34,6 +35,8 @@ class _PeerAnswer(NamedTuple):
     """Maps names to standings. The peer may also know that the asking node was removed."""
     last_index: int | None = None
     """The peer's log ends at this index. It is given only for a peer without a leader, whose log stands still."""
+    receipt: Receipt | None = None
+    """This is the peer's own receipt. It is given only for a peer with a leader, whose log goes on growing."""
 
 
 def stored_launcher(path: Path, node: Mapping[str, Any], *, has_app: bool = False) -> Launcher:
@@ -49,16 +52,14 @@ def stored_step(
     *,
     ask: bool = False,
     has_app: bool = False,
-    damaged: Collection[str] = (),
-    promised: Mapping[str, int] | None = None,
+    evidence: Evidence | None = None,
     is_unreadable: bool = False,
 ) -> Step:
     """Return the next step for a node that cannot take part, because it has the standing `own`.
 
     `node` is node.json. With `ask` the other members are dialled, which may take some seconds. Otherwise they are taken
-    to be up. This reads neither the log nor the tables, so it needs no lock. `damaged` has the ids of the members that
-    are known to have unusable data. `promised` maps ids to the index up to which that member has said that its disk has
-    the log. This node's data `is_unreadable` if its tables or its log cannot be opened.
+    to be up. This reads neither the log nor the tables, so it needs no lock. `evidence` is what the node's rollback
+    detector has saved. This node's data `is_unreadable` if its tables or its log cannot be opened.
     """
     me = node["name"]
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
@@ -70,7 +71,8 @@ def stored_step(
     ever_named = set().union(*voters_over_time)
     observers = [name for node_id, name in names.items() if node_id not in ever_named]
     standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
-    promised = promised or {}
+    evidence = evidence or Evidence()
+    promised = evidence.promised_indexes()
     behind = set()
     answers = _ask_all(peers, node, keystore) if ask and peers else {}
     for node_id, answer in answers.items():
@@ -82,7 +84,9 @@ def stored_step(
             standings[names[node_id]] = MemberStanding.DAMAGED
             has_less = answer.last_index < promised.get(node["node_id"], 0)
             behind.add(names[node_id] if has_less else me)
-    for node_id in names.keys() & damaged:
+    for node_id in _forked_peers(node["node_id"], evidence, answers):
+        standings[names[node_id]] = MemberStanding.FORKED
+    for node_id in names.keys() & evidence.excluded:
         if standings[names[node_id]] is MemberStanding.SILENT:  # One that answers may have rejoined.
             standings[names[node_id]] = MemberStanding.DAMAGED
     addresses = {peer.label: peer.address for peer in peers} | {me: tuple(node["advertise"])}
@@ -102,6 +106,14 @@ def stored_step(
     step = next_step(situation)
     assert step is not None, "this node is not up"
     return step
+
+
+def _forked_peers(me: str, evidence: Evidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
+    """Return the ids of the peers that go on without changes which this node still has."""
+    receipts = {peer: answer.receipt for peer, answer in answers.items() if answer.receipt is not None}
+    if any(evidence.has_lost_entries_of(me, peer, receipt) for peer, receipt in receipts.items()):
+        return list(receipts)  # Members that follow one leader have the same history.
+    return []
 
 
 def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore) -> dict[str, _PeerAnswer]:
@@ -143,7 +155,8 @@ def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer
     if their_generation > max(keystore.trust().trusted, default=0):
         return _PeerAnswer({node["name"]: MemberStanding.UNACCEPTED})
     with suppress(RaftclusterError, OSError):
-        status = ask_for_status(peer.node_id, greeting, keystore, origin)
-        if status is not None and status["leader"] is None:
-            return _PeerAnswer({}, status["last_index"])
+        if running := ask_for_status(peer.node_id, greeting, keystore, origin):
+            if running.status["leader"] is None:
+                return _PeerAnswer({}, last_index=running.status["last_index"])
+            return _PeerAnswer({}, receipt=running.receipt)
     return _PeerAnswer({})

@@ -120,15 +120,13 @@ class Exclusions(Background):
         thread must not do that.
         """
         name = self._facts["name"]
-        evidence = stored or Evidence()
         step = stored_step(
             self._directory,
             self._facts,
             MemberStanding.DAMAGED,
             ask=stored is not None,
             has_app=self._has_app,
-            damaged=evidence.excluded,
-            promised=evidence.promised_indexes(),
+            evidence=stored,
         )
         raise Excluded(_cause(name, reason), subject=name, remedy=step.to_remedy())
 

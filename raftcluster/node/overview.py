@@ -9,6 +9,7 @@ from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
+from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.extensions import Extensions
@@ -22,14 +23,18 @@ OVERVIEW_SECONDS: Final = 1.0
 
 
 _Answer = dict[str, Any]
-"""A member answers with its status under the key `status`, and with the keys that its extensions add."""
+"""A member answers with the keys `status` and `receipt`, and with the keys that its extensions add."""
 
 
 class Overview:
     """Asks the other members for their status, and answers them. Any thread but the tick thread may use it."""
 
-    def __init__(self, mesh: Mesh, status: Callable[[], NodeStatus], extensions: Extensions) -> None:
+    def __init__(
+        self, mesh: Mesh, status: Callable[[], NodeStatus], receipt: Callable[[], Receipt], extensions: Extensions
+    ) -> None:
+        """`receipt` returns this node's own, by which a stopped member can tell that this node was rolled back."""
         self._mesh = mesh
+        self._receipt = receipt
         self._status = status
         self._extensions = extensions
         self._lock = threading.Lock()
@@ -88,7 +93,7 @@ class Overview:
 
     def _own(self) -> _Answer:
         status = self._status()
-        return {**self._extensions.overview_answer(), "status": status}
+        return {**self._extensions.overview_answer(), "status": status, "receipt": self._receipt()}
 
     def _collect(self, peers: list[str]) -> dict[str, _Answer]:
         """Ask these peers at the same time, and return the answers that arrive in time."""

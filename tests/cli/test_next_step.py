@@ -7,6 +7,7 @@ import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -102,8 +103,11 @@ class Hosts:
         step = self.step_with(name, f'"code": "keep", "host": "{name}"')
         assert step["command"] == ""
         (own,) = (each for each in step["alternatives"] if _conditions(each) == [("keep", name)])
+        self.carry_out(own)
+
+    def carry_out(self, alternative: AlternativeRow) -> None:
         output = "test\n"
-        for command in own["commands"]:
+        for command in alternative["commands"]:
             if command["action"] in ("start", "stop"):
                 getattr(self, command["action"])(command["host"])
             else:
@@ -132,10 +136,24 @@ class Hosts:
 
         eventually(lambda: all(map(is_ok, self.services)))
 
-    def snapshot(self, name: str) -> None:
-        self.stop(name)
-        shutil.copytree(self.folder / name, self.folder / f"snapshot-{name}")
-        self.start(name)
+    def change(self, key: str) -> None:
+        """Make a change, and wait until each host has the receipts of the others for it."""
+
+        def receipt(holder: str, giver: str) -> int:
+            receipts = self[holder]._exclusions.rollback_detector.evidence.receipts
+            return receipts.get(self[giver].id, {}).get(self[holder].id, 0)
+
+        self["mx1"].config.set(key, 1)
+        index = self["mx1"].status()["applied_index"]
+        eventually(lambda: all(receipt(*pair) >= index for pair in permutations(self.services, 2)))
+
+    def snapshot(self, *names: str) -> None:
+        """Copy the data of these hosts while all of them are stopped, so that none knows more of another."""
+        for name in names:
+            self.stop(name)
+        for name in names:
+            shutil.copytree(self.folder / name, self.folder / f"snapshot-{name}")
+            self.start(name)
         self.wait_for_ok()
 
     def put_back(self, name: str) -> None:
@@ -276,21 +294,11 @@ def test_a_host_that_went_back_to_before_its_partner_joined_is_not_taken_for_the
 
 
 def test_of_two_hosts_that_went_back_one_after_the_other_the_one_with_more_data_is_recovered(hosts: Hosts) -> None:
-    def receipt(holder: str, giver: str) -> int:
-        receipts = hosts[holder]._exclusions.rollback_detector.evidence.receipts
-        return receipts[hosts[giver].id].get(hosts[holder].id, 0)
-
-    def change(key: str) -> None:
-        """Make a change, and wait until each host has the other's receipt for it."""
-        hosts["mx1"].config.set(key, 1)
-        index = hosts["mx1"].status()["applied_index"]
-        eventually(lambda: min(receipt("mx1", "mx2"), receipt("mx2", "mx1")) >= index)
-
     hosts.form(2)
     hosts.snapshot("mx1")
-    change("kept")
+    hosts.change("kept")
     hosts.snapshot("mx2")
-    change("lost")
+    hosts.change("lost")
     hosts.put_back("mx2")
     eventually(lambda: hosts["mx2"].failure)
     hosts.stop("mx2")
@@ -300,6 +308,34 @@ def test_of_two_hosts_that_went_back_one_after_the_other_the_one_with_more_data_
     hosts.take(step)
     hosts.wait_for_ok()
     assert hosts["mx2"].config.get("kept") == 1
+
+
+@pytest.mark.parametrize(("keeper", "kept"), [("mx1", "after"), ("mx3", "between")])
+def test_an_excluded_host_offers_a_choice_if_the_majority_went_further_back(
+    hosts: Hosts, keeper: str, kept: str
+) -> None:
+    hosts.form(3)
+    hosts.snapshot("mx1", "mx2")
+    hosts.change("between")
+    hosts.snapshot("mx3")
+    hosts.change("lost")
+    hosts.put_back("mx3")
+    eventually(lambda: hosts["mx3"].failure)
+    hosts.stop("mx3")
+    eventually(lambda: "raftcluster rejoin &&" in hosts.step("mx3")["command"])
+
+    hosts.stop("mx2")
+    hosts.put_back("mx1")
+    hosts.put_back("mx2")
+    hosts.change("after")
+    step = hosts.step_with("mx3", "member-forked")
+    assert step["command"] == ""
+    *_, chosen = (each for each in step["alternatives"] if _conditions(each)[0] == ("keep", keeper))
+    assert chosen["loss"]["hosts"] == (["mx3"] if keeper == "mx1" else ["mx1", "mx2"])
+    hosts.carry_out(chosen)
+    hosts.wait_for_ok()
+    for name in hosts.services:
+        assert hosts[name].config.get(kept, consistency="linearizable") == 1
 
 
 def test_the_only_voter_that_went_back_and_is_excluded_is_recovered_if_its_observer_is_gone(hosts: Hosts) -> None:

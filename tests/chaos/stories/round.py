@@ -48,8 +48,9 @@ class Round:
             case "points-back":
                 return self._points_back(host, asked)
             case "keep":
-                own = self._traffic.changes_on(host)
-                return not any(own < self._traffic.changes_on(each) for each in self._site.in_service)
+                histories = [self._history(asked), *map(self._traffic.changes_on, self._site.in_service)]
+                own = self._history(host)
+                return not any(own < other for other in histories)
             case "later-host":
                 return self._later_host(asked) is not None
             case "no-later-host":
