@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.internal.arguments import host_of, is_address
 from raftcluster.internal.launcher import Launcher
@@ -87,6 +87,7 @@ class Situation:
     """This is True if a member is known to have been recovered as a new cluster, even if it is silent by now."""
     has_mail: bool = True
     launcher: Launcher = field(default_factory=Launcher)
+    outsiders: Collection[Outsider] = ()
     obstacle: Step | None = None
     """This step removes what is known to keep this host and the others apart, such as a firewall."""
 
@@ -118,6 +119,17 @@ class Situation:
                 return f"{name} runs, and waits for {' and '.join(sorted(awaited))} to endorse its new certificate"
             return f"{name} runs, and waits for a new certificate"
         return f"{name} {standing.value}"
+
+
+class Outsider(NamedTuple):
+    """A host that should be a member, but runs another cluster."""
+
+    name: str
+    address: str
+    is_rival: bool
+    """This is True if both clusters go on accepting changes, because neither gives way to the other."""
+    is_observer: bool = False
+    """This is True if the roster lists the host as an observer."""
 
 
 def next_step(situation: Situation) -> Step | None:
@@ -163,6 +175,29 @@ def step_for(situation: Situation, name: str) -> Step:
             return _wait_for_link(situation, name)
         case _:
             return _go_on_without(situation, name)
+
+
+def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
+    """Return the first step towards one cluster in place of this one and that of the `outsider`."""
+    me = situation.me
+    name = outsider.name
+    cause = f"{name} should be a member, but runs another cluster"
+    alternatives = [Alternative([look_at(name)])]
+    if outsider.is_rival:
+        situation = replace(
+            situation,
+            addresses={**situation.addresses, name: outsider.address},
+            observers=[*situation.observers, name] if outsider.is_observer else situation.observers,
+        )
+        keep_other = Condition("keep", name)
+        own_side = _only_on(situation, *situation.standings)
+        alternatives = [
+            Alternative([look_at(name)], [keep_other, Condition("incomplete", name)]),
+            Alternative(_rejoin_with_token(situation, name, me), [Condition("keep", me)], _only_on(situation, name)),
+            Alternative(_rejoin_with_token(situation, me, name), [keep_other, Condition("complete", name)], own_side),
+        ]
+    if_gone = simple_step("other-cluster", cause, situation.launcher.stop(name))
+    return Step("other-cluster", cause, name, alternatives, if_gone)
 
 
 def look_at(host: str) -> HostCommand:

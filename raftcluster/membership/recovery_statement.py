@@ -31,12 +31,13 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.membership.advice import MemberStanding
+from raftcluster.membership.advice import MemberStanding, Outsider
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.records import Member
 from raftcluster.membership.removal import Quorum
 from raftcluster.membership.tables import ClusterView
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import sockets
 from raftcluster.transport.certificates import fingerprint, sign, verify
 from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER, printable
@@ -214,6 +215,8 @@ class RecoveryInquiry(Background):
         """True if this cluster has the quorum to remove a member."""
         self._other_clusters: dict[str, str] = {}
         """A text for each host at which another cluster answers, by its own word. The keys are those of `_due`."""
+        self._outsiders: dict[str, Outsider] = {}
+        """The last answer of each host that should be a member. It counts while `_other_clusters` has a text for it."""
         suspend(self._reason_to_suspend())
         self._abort: Callable[[], None] = lambda: None
 
@@ -238,6 +241,10 @@ class RecoveryInquiry(Background):
             for node_id, standing in self._standings.copy().items()
             if standing is not MemberStanding.SILENT
         }
+
+    def outsiders(self) -> list[Outsider]:
+        """Return the hosts that should be members, but run another cluster. Thread: any."""
+        return [outsider for name, outsider in self._outsiders.copy().items() if self._other_clusters.get(name)]
 
     def _recovered_alarm(self) -> str:
         recovered = sorted(self._recovered.values())
@@ -357,7 +364,11 @@ class RecoveryInquiry(Background):
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
         me = self._host.name
-        if greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id"):
+        is_former = greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id")
+        # Of this cluster and the one from which it was made, one is about to give way.
+        is_rival = greeting.get(ACCEPTS_CHANGES) is True and not is_former and name not in self._original_since
+        self._outsiders[name] = Outsider(name, sockets.text(address), is_rival)
+        if is_former:
             return f"{name} still runs the cluster from which {me} was recovered. {_way_to_move(name, me)}"
         if name not in self._listed and STATEMENT not in greeting:  # The host was put to another use.
             return ""

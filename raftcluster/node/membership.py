@@ -17,7 +17,7 @@ from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership import address_change
-from raftcluster.membership.advice import MemberStanding
+from raftcluster.membership.advice import MemberStanding, Outsider
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.destruction_recorder import DestructionRecorder
@@ -80,6 +80,7 @@ class NodeMembership:
         self._replication = replication
         self._facts = facts
         self._config = config
+        self._listed_observers = roster.observers if roster else frozenset[str]()
 
         # Operators and programs call these APIs.
         voters = EngineVoters(host)
@@ -212,6 +213,10 @@ class NodeMembership:
     def prevailing(self) -> dict[str, PrevailingHost]:
         """Return the hosts to whose cluster this node gives way, by their names."""
         return self._inquiry.prevailing
+
+    def outsiders(self) -> list[Outsider]:
+        """Return the hosts that should be members, but run another cluster."""
+        return [each._replace(is_observer=each.name in self._listed_observers) for each in self._inquiry.outsiders()]
 
     def absent(self) -> list[str]:
         """Return the names of the voters on the roster that are no members, and do not ask to join."""

@@ -206,6 +206,15 @@ def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
     alarm = eventually(lambda: hosts.services[1].node.status()["alarms"].get("other-cluster"))
     assert "mx2 should be a member, but runs another cluster" in alarm
 
+    def commands_that_keep_mx1() -> str:
+        step = hosts.services[1].node.status()["next_step"] or {}
+        for alternative in step.get("alternatives", ()):
+            if [(each["code"], each["host"]) for each in alternative["conditions"]] == [("keep", "mx1")]:
+                return "\n".join(each["command"] for each in alternative["commands"])
+        return ""
+
+    assert "invite mx2 --observer" in eventually(commands_that_keep_mx1)
+
 
 def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_original(hosts: Hosts, monkeypatch) -> None:
     monkeypatch.setattr(recovery_statement, "GIVE_WAY_DELAY", 0)

@@ -14,7 +14,7 @@ from raftcluster.cli.step_lines import step_lines
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.internal import limits
 from raftcluster.internal.launcher import Launcher
-from raftcluster.membership.advice import MemberStanding, Situation, next_step
+from raftcluster.membership.advice import MemberStanding, Outsider, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_node, of_quorum
@@ -458,3 +458,25 @@ def test_members_that_are_all_stopped_are_started_in_one_step() -> None:
     assert typed(both) == [f"mx2# {START}", f"web# {START}"]
     assert one == alternative_if(step, "stopped mx2")
     assert (step["host"], step["command"]) == ("mx2", START), "a script for release 0.4 needs only one host"
+
+
+def step_beside(outsider: Outsider) -> NextStep:
+    situation = replace(sample_of(2), outsiders=[outsider], own_address="mx1:9777").situation(())
+    return first_step(situation, [ClusterAlarm("other-cluster", "mx1", "on mx1: another cluster")]).to_value()
+
+
+def test_either_of_two_clusters_that_both_accept_changes_can_be_kept() -> None:
+    step = step_beside(Outsider("mx3", "mx3:9777", is_rival=True))
+    assert step["command"] == "", "a script must not make this choice"
+    own = alternative_if(step, "keep mx1")
+    assert "mx3# raftcluster rejoin --invited mx1:9777" in typed(own)
+    assert own["loss"]["hosts"] == ["mx3"]
+    other = alternative_if(step, "keep mx3", "complete mx3")
+    assert "mx1# raftcluster rejoin --invited mx3:9777" in typed(other)
+    assert other["loss"]["hosts"] == ["mx1", "mx2"]
+
+
+def test_a_host_of_a_cluster_that_gives_way_is_left_to_its_own_advice() -> None:
+    step = step_beside(Outsider("mx3", "mx3:9777", is_rival=False))
+    assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
+    assert typed(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]

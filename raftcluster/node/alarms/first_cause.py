@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
-from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step
+from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step, step_for_outsider
 from raftcluster.node.alarms.alarm import ClusterAlarm
 
 _CONSEQUENCES: Final = (
@@ -46,6 +46,8 @@ def first_step(
     alarm = min(alarms, key=_rank)
     if alarm.code == "forming" and absent:
         return _complete_roster(situation, sorted(absent))
+    if alarm.code == "other-cluster" and situation.outsiders:
+        return step_for_outsider(situation, min(situation.outsiders))
 
     host = alarm.subject if alarm.subject in situation.standings else situation.me
     subjects = {each.subject for each in alarms if each.code == alarm.code}

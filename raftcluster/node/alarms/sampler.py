@@ -164,6 +164,7 @@ class NodeSampler:
             refusals=self._refusals(standings),
             standings=standings,
             prevailing=self._membership.prevailing(),
+            outsiders=self._membership.outsiders(),
             absent=self._membership.absent(),
             asleep=[member for member, each in view.live().items() if each.asleep_since],
             behind=self._log_ends.exchange(replica, state_age),
