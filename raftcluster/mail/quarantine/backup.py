@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -14,8 +15,10 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.mail.quarantine.copies.census import Census
+from raftcluster.mail.quarantine.ids import time_of
 from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message
 from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.storage.directory import refusals
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -71,3 +74,7 @@ class MessageFiles(RecordedFiles):
         store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.
         for name, pieces in files:
             store.put(name, b"".join(pieces))
+            # With the present time, the file would look like mail that was held after the backup.
+            received_at = time_of(name) // 1000
+            with refusals(store.folder):
+                os.utime(store.folder / name, (received_at, received_at))

@@ -31,6 +31,11 @@ def to_ident(id: str) -> bytes:
     return ident
 
 
+def time_of(ident: str) -> int:
+    """Return the cluster time with which an id begins, in milliseconds."""
+    return int(ident[: 2 * _TIME_BYTES], 16)
+
+
 def id_at(milliseconds: int) -> str:
     """Return the id that comes before all that `make_id` has made since that time."""
     return milliseconds.to_bytes(_TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()

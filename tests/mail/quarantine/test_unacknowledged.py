@@ -17,6 +17,7 @@ from raftcluster import Node
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.mail.quarantine import held_mail
 from raftcluster.mail.quarantine.copies import former_mail
+from raftcluster.mail.quarantine.copies.sweeper import Sweeper
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER, Unacknowledged
 from tests.mail.quarantine.test_backup import HOLDING, address, hold, message, restore
@@ -36,6 +37,29 @@ def set_aside(node: Node) -> set[bytes]:
     assert searcher is not None
     eventually(lambda: searcher._next_comparison, what="the files were compared")
     return {file.read_bytes() for file in node.directory.path.glob("quarantine-former/*.eml")}
+
+
+def defer(node: Node, content: bytes) -> None:
+    """Have the node write a message and then fail to record it."""
+
+    def fail(*arguments: object, **more: object) -> None:
+        raise Unavailable("there is no quorum")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node.quarantine, "show", fail)
+        with pytest.raises(Unavailable):
+            hold(node, content)
+
+
+def wait_for_later_times(node: Node, probe: Path) -> None:
+    """Wait until new ids and new files have a later time than all earlier ones. The file `probe` shows the latter."""
+
+    def times() -> tuple[int, float]:
+        probe.touch()
+        return int(node.quarantine.new_id()[:12], 16), 1000 * probe.stat().st_mtime
+
+    latest = max(times())
+    eventually(lambda: min(times()) > latest, what="both clocks have advanced")
 
 
 @pytest.mark.parametrize("end", ["stop", "crash"])
@@ -80,15 +104,6 @@ def test_mail_that_was_deferred_without_a_quorum_is_held_once_after_recover(
 def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
-    def defer(content: bytes) -> None:
-        def fail(*arguments: object, **more: object) -> None:
-            raise Unavailable("there is no quorum")
-
-        with monkeypatch.context() as patch:
-            patch.setattr(node.quarantine, "show", fail)
-            with pytest.raises(Unavailable):
-                hold(node, content)
-
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
     old = tmp_path / "old"
     new = tmp_path / "new"
@@ -96,11 +111,11 @@ def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
     raftcluster.init(old, cluster="mail", node="mx1", listen=address())
     with Node.open(old, **HOLDING) as node:
         node.backup(tmp_path / "backup")
-        defer(deferred)
-        defer(retried)
+        defer(node, deferred)
+        defer(node, retried)
         hold(node, retried)
         hold(node, repeated)
-        defer(repeated)
+        defer(node, repeated)
         assert set_aside(node) == set()
     restore(new, tmp_path / "backup")
     if way == "copied":
@@ -116,6 +131,55 @@ def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
             assert set_aside(node) == {deferred, retried, repeated}, "the copy may be older than an acknowledgement"
         alarm = eventually(lambda: node.status()["alarms"].get("quarantine-former"))
         assert "cannot rule out that Postfix has sent some of it again" in alarm
+
+
+@pytest.mark.parametrize("way", ["rejoined", "copied"])
+def test_a_retry_that_was_overtaken_by_newer_mail_and_a_backup_is_set_aside(tmp_path: Path, way: str) -> None:
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    retried = message("retried")
+    raftcluster.init(old, cluster="mail", node="mx1", listen=address())
+    with Node.open(old, **HOLDING) as node:
+        discarded = hold(node, message("discarded"))
+        defer(node, retried)
+        wait_for_later_times(node, tmp_path / "probe")
+        newer = hold(node, message("newer"))
+        node.backup(tmp_path / "backup")
+        wait_for_later_times(node, tmp_path / "probe")
+        ident = hold(node, retried)
+        assert {each.id for each in node.quarantine.list().messages} == {discarded, ident, newer}
+        assert set_aside(node) == set()
+    restore(new, tmp_path / "backup")
+    with Node.open(new) as node:
+        node.quarantine.discard(discarded)
+    if way == "copied":
+        shutil.copytree(old / "quarantine", new / "quarantine")
+
+    with ExitStack() as running:
+        node = running.enter_context(Node.open(new, **HOLDING))
+        if way == "rejoined":
+            raftcluster.rejoin(old, address=node.mesh.address, token=str(node.members.invite("mx2")), node="mx2")
+            node = running.enter_context(Node.open(old, **HOLDING))
+        assert set_aside(node) == {retried}
+        eventually(lambda: "quarantine-former" in node.status()["alarms"])
+
+
+def test_a_file_from_the_backup_is_not_taken_for_a_retry_when_its_record_has_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The file then stays, as that of a message does which has expired while the node was down.
+    monkeypatch.setattr(Sweeper, "note_discarded", lambda sweeper, unrecorded: None)
+    raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=address())
+    with Node.open(tmp_path / "old", **HOLDING) as node:
+        older = hold(node, message("older"))
+        wait_for_later_times(node, tmp_path / "probe")
+        hold(node, message("newer"))
+        node.backup(tmp_path / "backup", with_mail=True)
+    restore(tmp_path / "new", tmp_path / "backup")
+    with Node.open(tmp_path / "new") as node:
+        node.quarantine.discard(older)
+    with Node.open(tmp_path / "new", **HOLDING) as node:
+        assert set_aside(node) == set()
 
 
 @given(st.lists(st.sampled_from(STEPS), max_size=8))

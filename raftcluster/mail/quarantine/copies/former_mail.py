@@ -9,6 +9,9 @@ instead, because the mail server will send it again. It then gets an id of this 
 An id begins with the time of its message. So the later mail has the ids between the newest one that the cluster has
 inherited and its founding. A host that comes from another cluster may have gone on holding mail there, so the files
 that it had before it joined count as well.
+
+A deferred message keeps its id when the mail server sends it again, so it may be held after mail with newer ids. Its
+file is written again then. So a file with an older id counts too if it was written in that period.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from raftcluster.internal.background import Background
 from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.ids import id_at
+from raftcluster.mail.quarantine.ids import id_at, time_of
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
@@ -137,6 +140,7 @@ class FormerMail(Background):
         founding = id_at(inheritance.founded_at)
         end = max(founding, id_at(inheritance.changed_at))
         later = [ident for ident in ids if inheritance.newest < ident < end]
+        later += [ident for ident in ids if self._may_be_late_retry(ident, inheritance)]
         for start in range(0, len(later), _ROWS):
             if self._closed.wait(_REST_SECONDS):
                 return
@@ -145,6 +149,16 @@ class FormerMail(Background):
                     file = self._store.folder / ident
                     if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
                         yield ident
+
+    def _may_be_late_retry(self, ident: str, inheritance: _Inheritance) -> bool:
+        """Say whether the former cluster wrote this file after the newest inherited message, despite an older id."""
+        if ident >= inheritance.newest:
+            return False
+        try:
+            written_at = 1000 * (self._store.folder / ident).stat().st_mtime
+        except FileNotFoundError:
+            return False
+        return time_of(inheritance.newest) < written_at < max(inheritance.founded_at, inheritance.changed_at)
 
     def _inheritance(self) -> _Inheritance:
         """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
