@@ -13,7 +13,6 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from queue import SimpleQueue
@@ -50,6 +49,8 @@ POLL_SECONDS: Final = 5.0
 """All audit trails are read at this interval. A trail that `is_polled` is read at no other time."""
 LEADERLESS_SECONDS: Final = 2.0
 """An event is recorded after this time without a leader; an election takes less."""
+START_ATTEMPTS: Final = 5
+"""A new node tries this often to read the state from which its events begin. A read times out on a busy host."""
 REFUSED_HOSTS: Final = 256
 """This many refused hosts are remembered at most, to avoid repeated events about them."""
 
@@ -103,8 +104,13 @@ class Auditor(Background):
 
     def start(self) -> None:
         """Start the thread. Call this when the tick thread runs, and before anything can make a change."""
-        with suppress(RaftclusterError, OSError):  # The node then begins at its first step, as a joining one does.
-            self._note_beginning()
+        for attempt in range(1, START_ATTEMPTS + 1):
+            try:
+                self._note_beginning()
+                break
+            except (RaftclusterError, OSError) as error:
+                if attempt == START_ATTEMPTS:  # The node then begins at its first step, as a joining one does.
+                    log.warning("this node's events may lack the first changes: %s; see `raftcluster audit`", error)
         super().start()
 
     def _note_beginning(self) -> None:

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster import Node
 from raftcluster.cli.main import main
-from raftcluster.errors import Rejected, StorageRefusal
+from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.events import log
 from raftcluster.internal.background import UNTIL_WOKEN
 from raftcluster.node.auditor import Auditor
@@ -112,3 +112,32 @@ def test_the_first_changes_of_a_new_cluster_are_recorded_however_late_the_audito
     if origin == "init":
         creation, invitation = messages(path, "cluster-changed")
         assert "init mail" in creation and "invite mx1" in invitation
+
+
+@pytest.mark.parametrize("failures", [1, 100])
+def test_the_first_changes_are_recorded_or_a_warning_is_logged_if_reads_time_out_at_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failures: int
+) -> None:
+    errors = [Unavailable("the tick thread is late")] * failures
+    compare = Auditor._compare
+
+    def fail_at_first(auditor: Auditor) -> None:
+        if errors:
+            raise errors.pop()
+        compare(auditor)
+
+    path = tmp_path / "mx0"
+    raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    with monkeypatch.context() as patched:
+        patched.setattr(Auditor, "_compare", fail_at_first)
+        patched.setattr(Auditor, "_step", lambda auditor: UNTIL_WOKEN)
+        with Node.open(path) as node:
+            node.config.set("first", 1)
+    with Node.open(path) as node:
+        node.config.set("second", 2)
+        eventually(lambda: "second" in " ".join(messages(path, "config-changed")))
+
+    if failures == 1:
+        assert "first" in messages(path, "config-changed")[0]
+    else:
+        assert "events may lack the first changes: the tick thread is late" in caplog.text
