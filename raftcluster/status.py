@@ -25,6 +25,7 @@ ConditionCode = Literal[
     "no-later-host",
     "no-member",
     "other-host",
+    "no-copy",
     "rosters-differ",
     "joined",
     "repaired",

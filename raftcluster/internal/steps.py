@@ -26,6 +26,7 @@ _CONDITIONS: Final[dict[ConditionCode, str]] = {
     "no-later-host": "the cluster has no host other than {members}",
     "no-member": "no member with the cluster's data is left",
     "other-host": "a host that is no member any more still runs with the cluster's data",
+    "no-copy": "the cause names messages on no member, and every host that has them is lost for good",
     "rosters-differ": "the hosts have different lists of peers or different secrets",
     "joined": "{host} has finished joining",
     "repaired": "you have repaired that since",

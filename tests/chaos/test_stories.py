@@ -67,6 +67,15 @@ def test_a_loss_is_excused_only_if_it_was_announced_and_unavoidable(
     assert traffic._unavoidable_losses(surviving) == excused
 
 
+def test_a_discarded_message_is_not_excused_while_a_host_owes_it() -> None:
+    traffic = Traffic(None)
+    traffic._acknowledged = {"taken by the story", "deleted by the product"}
+    traffic.owed["mx1"] = {"deleted by the product"}
+    traffic.excuse_discarded(["taken by the story", "deleted by the product"])
+    assert traffic.excused == 1
+    assert traffic._acknowledged == traffic.owed["mx1"] == {"deleted by the product"}
+
+
 def test_a_screen_must_show_the_commands_of_its_step_in_their_alternatives() -> None:
     step = simple_step("stopped", "the node is stopped", Launcher().start("mx1")).to_value()
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# systemctl start raftcluster\n\n") == ""

@@ -480,3 +480,12 @@ def test_a_host_of_a_cluster_that_gives_way_is_left_to_its_own_advice() -> None:
     step = step_beside(Outsider("mx3", "mx3:9777", is_rival=False))
     assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
     assert typed(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
+
+
+def test_held_mail_is_discarded_only_by_an_alternative_that_names_the_loss() -> None:
+    alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
+    step = first_step(sample_of(1).situation(()), alarms).to_value()
+    harmless, discard = step["alternatives"]
+    assert harmless["loss"] is None
+    assert discard == alternative_if(step, "no-copy mx1")
+    assert "even if a host that has them returns" in discard["loss"]["text"]

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 from typing import Final
 
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step, step_for_outsider
 from raftcluster.node.alarms.alarm import ClusterAlarm
 
@@ -53,10 +52,15 @@ def first_step(
     subjects = {each.subject for each in alarms if each.code == alarm.code}
     others = sorted(subjects.intersection(situation.standings) - {host})
     commands = [command for each in (host, *others) for command in _commands_for(situation, alarm, each)]
-    alternative = Alternative(commands)
+    conditions = []
     if alarm.code in _NEEDING_ALL_MEMBERS:
-        alternative = replace(alternative, conditions=[Condition("joined", name) for name in sorted(joining)])
-    return Step(alarm.code, alarm.text, host, [alternative])
+        conditions = [Condition("joined", name) for name in sorted(joining)]
+    alternatives = [Alternative(commands, conditions)]
+    if alarm.code == "quarantine-copies":
+        discard = HostCommand(host, "repair", "run raftcluster quarantine discard with the id of each such message")
+        loss = Loss([], "those messages, even if a host that has them returns after all")
+        alternatives.append(Alternative([discard], [*conditions, Condition("no-copy", host)], loss))
+    return Step(alarm.code, alarm.text, host, alternatives)
 
 
 def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
@@ -82,6 +86,8 @@ def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[
     if alarm.code == "background":
         repair = HostCommand(host, "repair", "correct what the cause names, or else report it as a defect")
         return [repair, situation.launcher.restart(host)]
+    if alarm.code == "quarantine-copies":
+        return [HostCommand(host, "repair", "get the missing copies as the cause says, if a host still has them")]
     if alarm.code in _ARGUMENTS:
         return [situation.launcher.run(host, _ARGUMENTS[alarm.code])]
     return [HostCommand(host, "repair", alarm.remedy or "do what the cause asks for")]

@@ -45,6 +45,10 @@ class Choice(NamedTuple):
         return any(action == "network" for _, action, _ in self.work)
 
     @property
+    def is_discard(self) -> bool:
+        return any(each["code"] == "no-copy" for each in self.alternative["conditions"])
+
+    @property
     def rank(self) -> tuple[bool, bool]:
         """As on the screen, what loses data comes last. Of the rest, a search in the network is the most work."""
         return self.alternative["loss"] is not None, self.is_search
@@ -61,7 +65,7 @@ class Operator:
             "address-changed": site.update_name,
             "peers": lambda host: site.write_roster(),
             "quarantine-former": self._empty_former_mail,
-            "quarantine-copies": self._restore_copies,
+            "quarantine-copies": self._run_second_quarantine,
         }
         """Maps the code of a cause to the repair that the manual describes for it."""
 
@@ -119,11 +123,13 @@ class Operator:
             if all(found.holds(condition, asked) for condition in alternative["conditions"]):
                 commands = [found.filled_in(each, asked) for each in alternative["commands"]]
                 commands = [each for each in commands if each["action"] != "look"]
-                if commands and all(self._can_do(step, each) for each in commands):
-                    choices.append(Choice(asked, step, {**alternative, "commands": commands}))
+                choice = Choice(asked, step, {**alternative, "commands": commands})
+                if commands and all(self._can_do(choice, each) for each in commands):
+                    choices.append(choice)
         return choices
 
-    def _can_do(self, step: NextStep, command: CommandRow) -> bool:
+    def _can_do(self, choice: Choice, command: CommandRow) -> bool:
+        step = choice.step
         host = self._site.hosts.get(command["host"])
         if host not in self._site.in_service:
             # A node takes some seconds to notice that a host is gone, so a command for such a host may still change.
@@ -131,7 +137,7 @@ class Operator:
         if command["action"] == "network":
             return self._site.has_obstacle()
         if command["action"] == "repair" and step["code"] == "quarantine-copies":
-            return bool(self._messages_without_file(host) or self._host_for_second_copy(host))
+            return choice.is_discard or self._host_for_second_copy(host) is not None
         if command["action"] == "repair":
             return step["code"] in self._repairs
         return command["action"] != "wait"
@@ -145,6 +151,8 @@ class Operator:
         for command in choice.alternative["commands"]:
             host = site.host(command["host"])
             match command["action"]:
+                case "repair" if choice.is_discard:
+                    self._discard_lost_mail(host, is_announced=loss is not None)
                 case "repair":
                     site.note(f"# on {host.name}: {command['text']}")
                     self._repairs[choice.step["code"]](host)
@@ -179,19 +187,18 @@ class Operator:
     def _empty_former_mail(self, host: Host) -> None:
         self._site.type(host, "find /var/lib/raftcluster/quarantine-former -type f -delete")
 
-    def _restore_copies(self, host: Host) -> None:
-        if lost := self._messages_without_file(host):
+    def _discard_lost_mail(self, host: Host, *, is_announced: bool) -> None:
+        if lost := self._traffic.messages_without_file(host):
             done = self._site.type(host, f"raftcluster quarantine discard --yes {' '.join(lost)}")
             if done.code:
                 raise Violation(Rule.ADVICE, f"lost messages cannot be discarded: {done.errors.strip()}")
-        elif other := self._host_for_second_copy(host):
+            if is_announced:
+                self._traffic.excuse_discarded(lost)
+
+    def _run_second_quarantine(self, host: Host) -> None:
+        if other := self._host_for_second_copy(host):
             other.variables["RAFTCLUSTER_QUARANTINE"] = f"127.0.0.1:{LMTP_PORT}"
             self._site.type(other, f"systemctl stop raftcluster && {START}")
-
-    def _messages_without_file(self, host: Host) -> list[str]:
-        hosts = self._site.in_service
-        messages = self._traffic.envelopes(host) if host.status() else []
-        return [message for message in messages if not any(self._traffic.has_file(each, message) for each in hosts)]
 
     def _host_for_second_copy(self, host: Host) -> Host | None:
         """Return a host that could run the quarantine, if no other than `host` does."""

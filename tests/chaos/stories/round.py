@@ -59,6 +59,8 @@ class Round:
                 return not any(map(self._has_cluster_data, self._site.in_service))
             case "other-host":
                 return self._unknown_host(asked) is not None
+            case "no-copy":
+                return bool(self._traffic.messages_without_file(host))
             case "rosters-differ":
                 return self._site.has_different_rosters()
             case "joined":

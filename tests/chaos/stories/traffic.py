@@ -102,6 +102,18 @@ class Traffic:
         except FileNotFoundError:
             return False
 
+    def messages_without_file(self, host: Host) -> list[str]:
+        """Return the messages that this host lists, and whose files no host in service has."""
+        hosts = self._site.in_service
+        messages = self.envelopes(host) if host.status() else []
+        return [message for message in messages if not any(self.has_file(each, message) for each in hosts)]
+
+    def excuse_discarded(self, messages: list[str]) -> None:
+        """Excuse those of the discarded messages whose every copy the story had taken. The others stay owed."""
+        taken = self._acknowledged.intersection(messages).difference(*self.owed.values())
+        self._acknowledged -= taken
+        self.excused += len(taken)
+
     def check_survival(self) -> None:
         """All hosts in service say OK, so each must have all that is owed."""
         for _ in looks(COPY_SECONDS):
