@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
-from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.records import Member, rejected
@@ -54,8 +53,8 @@ class StatusAnswer(NamedTuple):
     """What a running member tells a stopped node about itself."""
 
     status: NodeStatus
-    receipt: Receipt | None
-    """This is the member's own receipt. It is None if the member runs release 0.5.0 or an earlier one."""
+    receipt: dict[str, int] | None
+    """This is the member's own receipt (see `consensus.receipts`). Release 0.5.0 and earlier ones give none."""
 
 
 class CountedFiles(Protocol):

@@ -6,9 +6,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
-from raftcluster.consensus.receipts import Evidence, Receipt
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
@@ -28,6 +27,15 @@ from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.ports import Peer
 
 
+class RollbackEvidence(Protocol):
+    """The part of `raftcluster.consensus.receipts.Evidence` that the advice needs."""
+
+    excluded: dict[str, str]
+
+    def promised_indexes(self) -> dict[str, int]: ...
+    def has_lost_entries_of(self, holder: str, member: str, receipt: dict[str, int]) -> bool: ...
+
+
 class _PeerAnswer(NamedTuple):
     """What a stopped node has learnt by dialling one peer."""
 
@@ -35,7 +43,7 @@ class _PeerAnswer(NamedTuple):
     """Maps names to standings. The peer may also know that the asking node was removed."""
     last_index: int | None = None
     """The peer's log ends at this index. It is given only for a peer without a leader, whose log stands still."""
-    receipt: Receipt | None = None
+    receipt: dict[str, int] | None = None
     """This is the peer's own receipt. It is given only for a peer with a leader, whose log goes on growing."""
 
 
@@ -52,7 +60,7 @@ def stored_step(
     *,
     ask: bool = False,
     has_app: bool = False,
-    evidence: Evidence | None = None,
+    evidence: RollbackEvidence | None = None,
     is_unreadable: bool = False,
 ) -> Step:
     """Return the next step for a node that cannot take part, because it has the standing `own`.
@@ -71,8 +79,7 @@ def stored_step(
     ever_named = set().union(*voters_over_time)
     observers = [name for node_id, name in names.items() if node_id not in ever_named]
     standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
-    evidence = evidence or Evidence()
-    promised = evidence.promised_indexes()
+    promised = evidence.promised_indexes() if evidence else {}
     behind = set()
     answers = _ask_all(peers, node, keystore) if ask and peers else {}
     for node_id, answer in answers.items():
@@ -84,11 +91,12 @@ def stored_step(
             standings[names[node_id]] = MemberStanding.DAMAGED
             has_less = answer.last_index < promised.get(node["node_id"], 0)
             behind.add(names[node_id] if has_less else me)
-    for node_id in _forked_peers(node["node_id"], evidence, answers):
-        standings[names[node_id]] = MemberStanding.FORKED
-    for node_id in names.keys() & evidence.excluded:
-        if standings[names[node_id]] is MemberStanding.SILENT:  # One that answers may have rejoined.
-            standings[names[node_id]] = MemberStanding.DAMAGED
+    if evidence is not None:
+        for node_id in _forked_peers(node["node_id"], evidence, answers):
+            standings[names[node_id]] = MemberStanding.FORKED
+        for node_id in names.keys() & evidence.excluded:
+            if standings[names[node_id]] is MemberStanding.SILENT:  # One that answers may have rejoined.
+                standings[names[node_id]] = MemberStanding.DAMAGED
     addresses = {peer.label: peer.address for peer in peers} | {me: tuple(node["advertise"])}
     situation = Situation(
         me,
@@ -108,7 +116,7 @@ def stored_step(
     return step
 
 
-def _forked_peers(me: str, evidence: Evidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
+def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
     """Return the ids of the peers that go on without changes which this node still has."""
     receipts = {peer: answer.receipt for peer, answer in answers.items() if answer.receipt is not None}
     if any(evidence.has_lost_entries_of(me, peer, receipt) for peer, receipt in receipts.items()):

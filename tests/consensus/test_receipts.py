@@ -1,0 +1,25 @@
+"""What a stopped member can tell from the receipt of a running one."""
+
+import pytest
+
+from raftcluster.consensus.receipts import Evidence
+
+
+@pytest.mark.parametrize(
+    ("receipt", "has_lost_entries"),
+    [
+        pytest.param({"mx2": 120, "mx3": 86}, False, id="not rolled back"),
+        pytest.param({"mx2": 120, "mx3": 70}, False, id="rolled back less far"),
+        pytest.param({"mx2": 120, "mx3": 62}, False, id="rolled back as far"),
+        pytest.param({"mx2": 120, "mx3": 50}, True, id="rolled back further"),
+        pytest.param({"mx2": 120}, True, id="rolled back to before their first link"),
+    ],
+)
+def test_a_member_that_has_gone_on_still_shows_how_far_it_went_back(receipt, has_lost_entries):
+    on_mx3 = Evidence({"mx1": {"mx2": 77, "mx3": 86}, "mx3": {"mx1": 62, "mx2": 62}})
+    assert on_mx3.has_lost_entries_of("mx3", "mx1", receipt) == has_lost_entries
+
+
+def test_a_member_that_was_only_cut_off_has_lost_nothing():
+    on_mx3 = Evidence({"mx1": {"mx2": 40, "mx3": 40}, "mx3": {"mx1": 40, "mx2": 62}})
+    assert not on_mx3.has_lost_entries_of("mx3", "mx1", {"mx2": 120, "mx3": 40})
