@@ -359,7 +359,8 @@ def test_the_only_voter_that_went_back_and_is_excluded_is_recovered_if_its_obser
 
     hosts.stop("mx2")
     step = hosts.step("mx1")["if_gone"]
-    assert step["alternatives"][-1]["loss"]["hosts"] == ["mx2"]
+    (recovery,) = (each for each in step["alternatives"] if _conditions(each) == [("no-later-host", "mx1")])
+    assert recovery["loss"]["hosts"] == ["mx2"]
     hosts.take(step)
     hosts.wait_for_ok()
     assert hosts["mx1"].config.get("kept") == 1
