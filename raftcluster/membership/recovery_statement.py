@@ -365,7 +365,7 @@ class RecoveryInquiry(Background):
             return ""
         me = self._host.name
         is_former = greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id")
-        # Of this cluster and the one from which it was made, one is about to give way.
+        # The cluster from which this one was recovered or restored is no rival: one of the two stops accepting changes.
         is_rival = greeting.get(ACCEPTS_CHANGES) is True and not is_former and name not in self._original_since
         self._outsiders[name] = Outsider(name, sockets.text(address), is_rival)
         if is_former:

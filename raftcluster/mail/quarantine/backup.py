@@ -74,7 +74,7 @@ class MessageFiles(RecordedFiles):
         store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.
         for name, pieces in files:
             store.put(name, b"".join(pieces))
-            # With the present time, the file would look like mail that was held after the backup.
+            # The file gets the time of its message, or `FormerMail` would take it for mail held after the backup.
             received_at = time_of(name) // 1000
             with refusals(store.folder):
                 os.utime(store.folder / name, (received_at, received_at))
