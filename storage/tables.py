@@ -42,6 +42,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, remove_drafts
 from raftcluster.storage.filters import FilterBuilder
@@ -309,7 +310,7 @@ class LmdbTableStore:
             pause = self._keep_up() if self._has_upkeep else None
             if not self._sweep_pace.is_late:
                 with suppress(Empty):
-                    return self._queue.get(timeout=pause)
+                    return get_within(self._queue, pause)
 
     def _keep_up(self) -> float | None:
         """Do a slice of each kind of upkeep that is due. Return the seconds until the next, or None if all is done."""

@@ -11,6 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.node.hook_answers import WrongAnswerError
 
 log = logging.getLogger("raftcluster.node")
@@ -63,7 +64,7 @@ class Hook:
         results: SimpleQueue[Any] = SimpleQueue()
         thread = self._begin(lambda: results.put(self._run(call)))
         try:
-            return results.get(timeout=HOOK_SECONDS)
+            return get_within(results, HOOK_SECONDS)
         except Empty:
             self._unawaited = thread
             self._note_lateness()

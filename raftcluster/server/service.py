@@ -19,6 +19,7 @@ from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal import malloc
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
@@ -192,7 +193,7 @@ class CoreService(ABC, Generic[NodeT]):
                 note_failure(self._path, self.node.failure)
                 raise self.node.failure
             with suppress(Empty):
-                return self._stop.get(timeout=max(0, min(LOOK_SECONDS, end - time.monotonic())))
+                return get_within(self._stop, max(0, min(LOOK_SECONDS, end - time.monotonic())))
             if time.monotonic() >= end:
                 return False
         return True

@@ -20,6 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.storage.digest import Ranges
 from raftcluster.storage.image import Image
@@ -116,7 +117,7 @@ class TableChecker:
         while (left := end - time.monotonic()) > 0:
             self._rest(0.0)
             try:
-                found = box.get(timeout=min(left, PIECE_SECONDS))
+                found = get_within(box, min(left, PIECE_SECONDS))
             except Empty:
                 continue
             if isinstance(found, RaftclusterError):

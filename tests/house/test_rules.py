@@ -32,6 +32,13 @@ def test_no_group_of_a_regular_expression_is_possessive() -> None:
     assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if re.search(r"\)[*+?]\+", text)] == []
 
 
+def test_a_simple_queue_gets_its_timeout_only_from_get_within() -> None:
+    """Otherwise Python 3.11 and 3.12 may wait forever."""
+    sources = checkout.sources(*checkout.LIBRARY)
+    waiting = [path for path, text in sources.items() if "SimpleQueue" in text and ".get(timeout=" in text]
+    assert waiting == ["raftcluster/internal/waiting/queues.py"]
+
+
 def test_public_class_names_are_unique() -> None:
     assert duplicate_classes(checkout.sources(*checkout.LIBRARY)) == {}
 

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 from raftcluster.errors import Unavailable
 from raftcluster.internal import forks
 from raftcluster.internal.waiting.call_slots import CallSlots
+from raftcluster.internal.waiting.queues import get_within
 
 T = TypeVar("T")
 _Work = Callable[[], None]
@@ -89,7 +90,7 @@ def _serve(inbox: queue.SimpleQueue[_Work]) -> None:
     waited = 0.0
     while True:
         try:
-            inbox.get(timeout=IDLE_SECONDS)()
+            get_within(inbox, IDLE_SECONDS)()
         except queue.Empty:
             with contextlib.suppress(ValueError):  # A task has just taken this inbox, and is about to fill it.
                 _idle.remove(inbox)

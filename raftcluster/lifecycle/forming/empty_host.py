@@ -29,6 +29,7 @@ from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import limits
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -262,7 +263,7 @@ class EmptyHost:
             threading.Thread(target=ask, args=(name,), name="raftcluster-forming", daemon=True).start()
         while missing and time.monotonic() < end and not self._is_stopped():
             with suppress(Empty):
-                name, answer = answers.get(timeout=limits.FORMING_SECONDS)
+                name, answer = get_within(answers, limits.FORMING_SECONDS)
                 missing.remove(name)
                 yield name, answer
 

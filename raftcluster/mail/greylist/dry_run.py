@@ -10,6 +10,7 @@ from queue import Empty, SimpleQueue
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.waiting.queues import get_within
 from raftcluster.mail.greylist.decider import OnVerdict
 from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.dns.service import Lookups
@@ -39,7 +40,7 @@ class DryRun:
         checks.submit(request, lambda verdict, _: self._steps.put(partial(final.append, verdict)), end)
         while not final:
             try:
-                step = self._steps.get(timeout=2 * limits.CALL_SECONDS)
+                step = get_within(self._steps, 2 * limits.CALL_SECONDS)
             except Empty:
                 raise Unavailable("the node's look-ups do not answer", subject="dns", remedy="ask again") from None
             step()
