@@ -1,10 +1,11 @@
-"""Fixtures of the end-to-end tests: hosts, and the machine's log socket."""
+"""Fixtures of the end-to-end tests: hosts, the machine's log socket, and what is built or installed only once."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
+from tests.released.releases import install
 from tests.support.name_server import NameServer
 
 LONGEST = (
@@ -65,3 +67,9 @@ def artefact(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("artefact") / "wheels"
     subprocess.run([COMMAND, "artefact", str(folder)], check=True, timeout=280, stdout=subprocess.DEVNULL)
     return folder
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+    """Give the folder of a release, which tests share and must not change. Its modules are thus compiled only once."""
+    return cache(lambda release: install(release, tmp_path_factory.mktemp("released")))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.released.releases import SINCE_0_2, install
+from tests.released.releases import SINCE_0_2
 from tests.support.checkout import ROOT
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -35,8 +36,8 @@ def restart(cluster: Cluster, node: Served, version: Path) -> None:
     eventually(cluster.settled)
 
 
-def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
-    released = install(SINCE_0_2[0], tmp_path_factory.mktemp("released"))
+def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
+    released = installed(SINCE_0_2[0])
     with Cluster(tmp_path, 2, DowngradableWebServed) as cluster:
         new = cluster.nodes[0]
         old = cluster.grow()

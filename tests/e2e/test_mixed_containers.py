@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.e2e.test_mixed_versions import Process, nodes  # noqa: F401 - It is a fixture.
 from tests.released.member import SECONDS
-from tests.released.releases import install
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually, free_ports
 
@@ -36,9 +34,9 @@ def socket_of(node: Process) -> str:
 def test_new_commands_wait_for_the_last_member_and_old_programs_go_on(
     nodes: list[Process],  # noqa: F811 - It is the fixture.
     tmp_path: Path,
-    tmp_path_factory: pytest.TempPathFactory,
+    installed: Callable[[str], Path],
 ) -> None:
-    released = install("09acf42", tmp_path_factory.mktemp("released"))
+    released = installed("09acf42")
     mx1, mx2, _ = nodes
     launch(mx1, released)
     mx1.do("init")

@@ -21,7 +21,6 @@ from tests.e2e.test_mixed_versions import Process, nodes  # noqa: F401 - It is a
 from tests.released.member import SECONDS
 from tests.released.objects import YEAR, Jobs
 from tests.released.own_names import Chores
-from tests.released.releases import install
 from tests.support.helpers import eventually
 
 
@@ -71,9 +70,9 @@ def assert_only_the_released_commands_work(node: Process) -> None:
 def test_a_stored_queue_gains_dead_letters_with_the_last_member_and_old_programs_go_on(
     nodes: list[Process],  # noqa: F811 - It is the fixture.
     tmp_path: Path,
-    tmp_path_factory: pytest.TempPathFactory,
+    installed: Callable[[str], Path],
 ) -> None:
-    released = install("09acf42", tmp_path_factory.mktemp("released"))
+    released = installed("09acf42")
     mx1, mx2, _ = nodes
     launch(mx1, released)
     mx1.do("init")

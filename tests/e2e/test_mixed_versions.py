@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -26,7 +26,7 @@ from raftcluster.membership.joining import join
 from raftcluster.transport.connect import NoReverseLink
 from tests.released import held_mail, member, replicated
 from tests.released.member import SECONDS
-from tests.released.releases import BEFORE_0_2, RELEASES, SINCE_0_2, environment, install
+from tests.released.releases import BEFORE_0_2, RELEASES, SINCE_0_2, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.clusters import joined
@@ -206,9 +206,9 @@ def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.timeout(900)  # It starts eight processes in turn, which takes minutes on a busy machine.
 def test_a_released_cluster_is_upgraded_node_by_node(
-    release: str, nodes: list[Process], postfix: SmtpServer, tmp_path_factory: pytest.TempPathFactory
+    release: str, nodes: list[Process], postfix: SmtpServer, installed: Callable[[str], Path]
 ) -> None:
-    released = install(release, tmp_path_factory.mktemp("released"))
+    released = installed(release)
     features = replicated.features(release)
     for node in nodes:
         node.postfix = postfix if release in SINCE_0_2 else None
@@ -259,9 +259,9 @@ def test_a_released_cluster_is_upgraded_node_by_node(
 
 @pytest.mark.parametrize("release", SINCE_0_2)
 def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_rejoins(
-    release: str, nodes: list[Process], tmp_path_factory: pytest.TempPathFactory
+    release: str, nodes: list[Process], installed: Callable[[str], Path]
 ) -> None:
-    released = install(release, tmp_path_factory.mktemp("released"))
+    released = installed(release)
     whole_log = 100_000
     mx1, mx2, mx3 = nodes
     mx1.launch(released)
@@ -287,11 +287,11 @@ def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_re
 
 @pytest.mark.parametrize("release", BEFORE_0_2)
 def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once_upgraded(
-    release: str, nodes: list[Process], tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+    release: str, nodes: list[Process], installed: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Releases before 0.2 do not know the reverse link, with which a member that nobody can dial calls them."""
     mx1, mx2, elsewhere = nodes
-    mx1.launch(install(release, tmp_path_factory.mktemp("released")))
+    mx1.launch(installed(release))
     mx1.do("init")
     mx1.do("open")
     monkeypatch.setattr(join, "uuid", SimpleNamespace(uuid4=lambda: UUID(int=1)))

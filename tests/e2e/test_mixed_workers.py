@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -11,7 +11,7 @@ import pytest
 
 import raftcluster
 from tests.e2e.gateways import DEFERRED, PROGRAMS, Gateway, WithWorkers, socket_of, wait_for_checks
-from tests.released.releases import SINCE_0_4, environment, install
+from tests.released.releases import SINCE_0_4, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
@@ -23,8 +23,8 @@ class DowngradableWithWorkers(Downgradable, WithWorkers):
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install(SINCE_0_4[0], tmp_path_factory.mktemp("released"))
+def released(installed: Callable[[str], Path]) -> Path:
+    return installed(SINCE_0_4[0])
 
 
 @pytest.fixture

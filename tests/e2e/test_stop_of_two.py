@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.released.releases import install
 from tests.support import served
 from tests.support.helpers import eventually
 
@@ -46,12 +45,12 @@ def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
 
 
 def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
-    two: served.Cluster, tmp_path_factory: pytest.TempPathFactory
+    two: served.Cluster, installed: Callable[[str], Path]
 ) -> None:
     first, second = two.nodes
     assert second.stop() == 0
     assert voters(first) == 1
-    second.code = install("09acf42", tmp_path_factory.mktemp("release"))
+    second.code = installed("09acf42")
     second.start()
     eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
 
