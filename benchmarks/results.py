@@ -20,7 +20,14 @@ from benchmarks import interpreter
 from benchmarks.load import Sample
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-RELEASES: Final = {"920e69e": "0.1", "09acf42": "0.2", "accac3a": "0.3", "ea39fdc": "0.4", "6cfb578": "0.5"}
+RELEASES: Final = {
+    "920e69e": "0.1",
+    "09acf42": "0.2",
+    "accac3a": "0.3",
+    "ea39fdc": "0.4",
+    "6cfb578": "0.5",
+    "1951555": "0.5.1",
+}
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096
 

@@ -17,6 +17,7 @@ RELEASES = (
     "accac3a",
     "ea39fdc",
     "6cfb578",
+    "1951555",
 )
 """Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
 BEFORE_0_2 = RELEASES[:2]

@@ -30,7 +30,11 @@ from tests.support.program import ADDITIONS, FEATURE_OF, FEATURES, all_machines
 
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
 MACHINES = [each.name for each in all_machines()]
-COVERED = [("ea39fdc", "lists"), ("6cfb578", "lists")]
+COVERED = [
+    ("ea39fdc", "lists"),
+    ("6cfb578", "lists"),
+    *product(["1951555"], ["cluster", "config", "lease", "lists", "notifications"]),
+]
 """These releases have kept no log of this machine, because none reached anything that the earlier logs do not."""
 ORIGIN = ["anna", "mx1", "reason"]
 
