@@ -21,7 +21,8 @@ from raftcluster.storage import runs
 from raftcluster.storage.ports import Row, Unit
 from raftcluster.storage.tables import LmdbTableStore
 
-SIZES: Final = (100_000, 1_000_000, 10_000_000)
+SIZES: Final = (250_000, 1_000_000, 10_000_000)
+"""A smaller table would be swept before its generation has all the runs that are to be compared."""
 GENERATIONS: Final = (0, 24, 64, 96)
 """Runs of a generation; 0: none are made."""
 UNIT_KEYS: Final = 10_000

@@ -75,10 +75,15 @@ class Written:
 
     def burst(self, keys: int, *, wait: bool = True) -> None:
         """One unit of new, changed and removed rows."""
-        self.index += 1
-        changes: dict[bytes, bytes | None] = {self.chance.randbytes(8): b"%d" % self.index for _ in range(keys)}
+        index = self.index + 1
+        changes: dict[bytes, bytes | None] = {self.chance.randbytes(8): b"%d" % index for _ in range(keys)}
         for key in self.chance.sample(sorted(self.rows), min(len(self.rows), keys // 4)):
-            changes[key] = None if self.chance.random() < 0.5 else b"again %d" % self.index
+            changes[key] = None if self.chance.random() < 0.5 else b"again %d" % index
+        self.write(changes, wait=wait)
+
+    def write(self, changes: dict[bytes, bytes | None], *, wait: bool = True) -> None:
+        """Write `changes` as the next unit."""
+        self.index += 1
         for key, value in changes.items():
             if value is None:
                 del self.rows[key]
@@ -177,6 +182,27 @@ def test_a_generation_of_long_runs_is_swept_before_it_has_all_its_runs(written: 
     written.burst(400)
     eventually(lambda: not written.runs or runs.is_due(written.store._state.generations.get("a.one", ())))
     written.check()
+
+
+@pytest.mark.parametrize("replaced_share", [0, 0.5, 1], ids=["overwritten", "mixed", "replaced"])
+def test_the_runs_of_a_table_that_does_not_grow_stay_in_proportion_to_it(tmp_path, replaced_share):
+    """Old versions and removed keys take space, and every scan must pass them."""
+    written = Written(tmp_path, SEED, replace(SMALL, runs=runs.DEFAULT.runs))
+    most_keys = 0
+    with closing(written.store):
+        for unit in range(120):
+            changes = {}
+            for key in written.chance.sample(sorted(written.rows), written.chance.randint(100, 250)):
+                if written.chance.random() < replaced_share:
+                    changes[key] = None
+                    changes[written.chance.randbytes(8)] = b"new"
+                else:
+                    changes[key] = b"%d" % unit
+            written.write(changes)
+            most_keys = max(most_keys, sum(written.lengths()))
+        written.check()
+    # One generation is swept while the next one fills. Each has four keys for a row, and the unit that made it full.
+    assert 0 < most_keys <= 10 * len(written.rows)
 
 
 def test_a_few_changes_begin_no_run_but_are_added_to_one(written: Written) -> None:
