@@ -27,6 +27,7 @@ RELEASES: Final = {
     "ea39fdc": "0.4",
     "6cfb578": "0.5",
     "1951555": "0.5.1",
+    "fdf9659": "0.5.2",
 }
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096

@@ -18,6 +18,7 @@ RELEASES = (
     "ea39fdc",
     "6cfb578",
     "1951555",
+    "fdf9659",
 )
 """Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
 BEFORE_0_2 = RELEASES[:2]

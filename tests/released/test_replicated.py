@@ -33,7 +33,7 @@ MACHINES = [each.name for each in all_machines()]
 COVERED = [
     ("ea39fdc", "lists"),
     ("6cfb578", "lists"),
-    *product(["1951555"], ["cluster", "config", "lease", "lists", "notifications"]),
+    *product(["1951555", "fdf9659"], ["cluster", "config", "lease", "lists", "notifications"]),
 ]
 """These releases have kept no log of this machine, because none reached anything that the earlier logs do not."""
 ORIGIN = ["anna", "mx1", "reason"]
