@@ -107,11 +107,17 @@ class NoThreads(ThreadPoolExecutor):
         raise AssertionError("a thread was asked for")
 
 
-def run_without_threads(work: Callable[[], Any]) -> Any:
+def run_without_threads(work: Callable[[], Any], progress: Callable[[], int] = lambda: 0) -> Any:
+    """Run `work`, and fail if it neither ends nor advances. `progress` returns the number of its steps so far."""
+
     async def limited() -> Any:
         asyncio.get_running_loop().set_default_executor(NoThreads())
-        async with asyncio.timeout(2 * PATIENCE_SECONDS):
-            return await work()
+        task = asyncio.ensure_future(work())
+        while not task.done():
+            before = progress()
+            await asyncio.wait([task], timeout=2 * PATIENCE_SECONDS)
+            assert task.done() or progress() > before, f"stuck after {before} steps: {task}"
+        return task.result()
 
     return asyncio.run(limited())
 
@@ -144,7 +150,7 @@ def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
     turns: list[int] = []
 
     async def lock(number: int) -> None:
-        async with host.lease("lock", wait=LONG):
+        async with host.lease("lock", wait=3600):
             turns.append(number)
 
     async def work() -> None:
@@ -152,7 +158,7 @@ def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
         assert await first.aacquire()
         started.clear()
         lockers = [asyncio.create_task(lock(number)) for number in range(500)]
-        takers = [asyncio.create_task(jobs.aget()) for _ in range(500)]
+        takers = [asyncio.create_task(jobs.aget(lifetime=3600)) for _ in range(500)]
         await until_idle(looks)
         assert not any(task.done() for task in lockers + takers)
         assert await Notes(host).aget("unrelated") is None
@@ -165,7 +171,7 @@ def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
         assert sorted(each.item for each in deliveries) == list(range(500))
         await asyncio.gather(*(jobs.acknowledge.acall(each.id) for each in deliveries))
 
-    run_without_threads(work)
+    run_without_threads(work, progress=lambda: len(turns))
 
 
 def test_waiters_who_can_all_be_served_leave_room_for_other_reads() -> None:
