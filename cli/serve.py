@@ -255,7 +255,7 @@ def serve(
             log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
     with service:
         if line := service.postfix_line:
-            click.echo(f"for Postfix's smtpd_recipient_restrictions, after reject_unauth_destination:\n{line}")
+            click.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
         service.wait()
 
 

@@ -320,7 +320,8 @@ def explain(nodes: list[Node], folder: Path) -> None:
     """Print how to use and stop the nodes that were kept."""
     pids = " ".join(str(node.process.pid) for node in nodes if node.process)
     click.echo(
-        "\nThe nodes are running. For Postfix's smtpd_recipient_restrictions, after reject_unauth_destination, one of:"
+        "\nThe nodes are running. "
+        "For Postfix's smtpd_recipient_restrictions, after the permits for your own clients, one of:"
     )
     for node in nodes:
         click.echo(f"  {next(each for each in node.log.read_text().splitlines() if each.startswith('check_policy'))}")

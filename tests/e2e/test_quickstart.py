@@ -105,6 +105,7 @@ class Reader:
             ("/usr/local/bin", self.folder / f"bin{number}"),
             ("/usr/src/raftcluster", self.folder / "source"),
             ("/var/lib/raftcluster", self.folder / f"data{number}"),
+            ("/root/restrictions.saved", self.folder / "restrictions.saved"),  # The hosts share one Postfix.
             ("192.0.2.7", self.hosts.address(3)),
         ):
             text = text.replace(printed, str(used))
@@ -158,8 +159,11 @@ def test_quickstart(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None
         found = steps(PAGE.read_text())
         assert len(found) >= 18 and {each.prompt for each in found} == set(ON)
         assert sum(len(each.shown) for each in found) >= 10
+        main_cf = Path(postfix.configuration, "main.cf")
+        settings = main_cf.read_text()
         for each in found:
             reader.do(each)
+        assert main_cf.read_text() == settings, "the last step restores Postfix's configuration"
 
 
 def test_a_line_that_was_not_printed_is_noticed() -> None:
