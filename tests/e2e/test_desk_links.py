@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.releases import SINCE_0_2
 from tests.support.checkout import ROOT
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -37,7 +36,7 @@ def restart(cluster: Cluster, node: Served, version: Path) -> None:
 
 
 def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
-    released = installed(SINCE_0_2[0])
+    released = installed("0.2.0")
     with Cluster(tmp_path, 2, DowngradableWebServed) as cluster:
         new = cluster.nodes[0]
         old = cluster.grow()

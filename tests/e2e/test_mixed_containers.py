@@ -36,7 +36,7 @@ def test_new_commands_wait_for_the_last_member_and_old_programs_go_on(
     tmp_path: Path,
     installed: Callable[[str], Path],
 ) -> None:
-    released = installed("09acf42")
+    released = installed("0.2.0")
     mx1, mx2, _ = nodes
     launch(mx1, released)
     mx1.do("init")

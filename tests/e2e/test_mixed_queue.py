@@ -72,7 +72,7 @@ def test_a_stored_queue_gains_dead_letters_with_the_last_member_and_old_programs
     tmp_path: Path,
     installed: Callable[[str], Path],
 ) -> None:
-    released = installed("09acf42")
+    released = installed("0.2.0")
     mx1, mx2, _ = nodes
     launch(mx1, released)
     mx1.do("init")

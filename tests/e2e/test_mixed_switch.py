@@ -27,7 +27,7 @@ MIGRATION = Migration(old=Sizes(), new=Sizes2())
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install("ea39fdc", tmp_path_factory.mktemp("released"))
+    return install("0.4.0", tmp_path_factory.mktemp("released"))
 
 
 @contextmanager

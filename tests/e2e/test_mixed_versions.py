@@ -51,7 +51,7 @@ class Process:
         self.path, self.name, self.port = path, path.name, port
         self.postfix: SmtpServer | None = None
         """The receiver of released mail. With one, the member also has objects, shared tables and a quarantine."""
-        self.release = SINCE_0_2[0]
+        self.release = "0.2.0"
         """Its objects are those of a program for this release."""
         self.verdicts: list[str] = []
         self.children: list[Child] = []

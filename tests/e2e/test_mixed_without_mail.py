@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.test_no_mail import Plain, plain, said
-from tests.released.releases import SINCE_0_2, environment, install
+from tests.released.releases import environment, install
 from tests.support.served import Cluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path) -> None:
     (tmp_path / "release").mkdir()
-    released = environment(install(SINCE_0_2[0], tmp_path / "release"))
+    released = environment(install("0.2.0", tmp_path / "release"))
     with Cluster(tmp_path, 1, Plain, mail=False) as cluster:
         member = cluster.leader()
         new = plain(tmp_path, "app2")

@@ -11,7 +11,7 @@ import pytest
 
 import raftcluster
 from tests.e2e.gateways import DEFERRED, PROGRAMS, Gateway, WithWorkers, socket_of, wait_for_checks
-from tests.released.releases import SINCE_0_4, environment
+from tests.released.releases import environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
@@ -24,7 +24,7 @@ class DowngradableWithWorkers(Downgradable, WithWorkers):
 
 @pytest.fixture(scope="module")
 def released(installed: Callable[[str], Path]) -> Path:
-    return installed(SINCE_0_4[0])
+    return installed("0.4.0")
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from tests.released.programs.pauses import assert_same_output
 from tests.released.releases import install
 
 CHANGED_SINCE = {
-    "accac3a": [
+    "0.3.0": [
         "test_embedding.py::test_the_mail_features_are_used",
         "test_examples.py::test_milter_greylists_and_marks",
         "test_examples.py::test_smtpd_has_the_client_come_back_and_follows_the_configuration",
@@ -32,4 +32,4 @@ def test_former_programs_pass_the_tests_of_their_release(release: str, tmp_path:
 
 
 def test_rows_expire_and_jobs_fall_due_during_pauses(tmp_path: Path) -> None:
-    assert_same_output(PROGRAMS["objects"], install("accac3a", tmp_path), tmp_path / "program")
+    assert_same_output(PROGRAMS["objects"], install("0.3.0", tmp_path), tmp_path / "program")

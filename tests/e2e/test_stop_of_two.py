@@ -50,7 +50,7 @@ def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
     first, second = two.nodes
     assert second.stop() == 0
     assert voters(first) == 1
-    second.code = installed("09acf42")
+    second.code = installed("0.2.0")
     second.start()
     eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
 

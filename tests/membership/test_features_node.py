@@ -61,7 +61,7 @@ def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
     raftcluster.restore(new, file, **about)  # type: ignore[arg-type]
     with pytest.raises(DataVersion, match=FEATURE):
         Node.open(new, features=[])
-    with Node.open(new) as node:  # as programs for release 920e69e do
+    with Node.open(new) as node:  # as programs for release 0.1.0 do
         assert FEATURE in node.status()["alarms"]["features"]
     with Node.open(new, features=[FEATURE]) as node:
         assert [each.enabled for each in requested_features(node)] == [True]

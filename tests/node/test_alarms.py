@@ -401,7 +401,7 @@ def test_health_is_the_line_of_a_plugin():
     found = [NodeHealth.from_status({**status, "cluster_alarms": alarms[:count]}) for count in range(3)]
     assert [each.exit_code for each in found] == [0, 1, 2]
     assert str(found[2]) == "RAFTCLUSTER CRITICAL - full; a b | members=3 linked=2 alarms=2 unapplied=1"
-    assert NodeHealth.from_status(status).summary == "mx3 is not linked", "a node of release 920e69e"
+    assert NodeHealth.from_status(status).summary == "mx3 is not linked", "a node of release 0.1.0"
     assert NodeHealth.from_error(MissingPrivilege("no")).exit_code == 3
 
 

@@ -25,7 +25,7 @@ from tests.released import later_objects, objects, objects_of_0_4
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
 from tests.released.objects import ENTRY, Blocked, Jobs, Ledger, Sent, Users, Visits, rejection
 from tests.released.recorder import PAUSES_MS, SEED, Commands, Log, entry, spoilt, to_log, with_features
-from tests.released.releases import RELEASES
+from tests.released.releases import NEWEST
 from tests.released.replay import FIRST_INDEX, replay
 from tests.support.program import all_machines
 
@@ -175,7 +175,7 @@ def record(file: Path) -> None:
     logging.disable()  # Some commands make an object fail, which is a result, too.
     random = Random(SEED)
     recordings = []
-    make = partial(with_objects, RELEASES[-1])
+    make = partial(with_objects, NEWEST)
     schemas = {each.name: each.schema for each in make()}
     for name, commands in sorted(_applied().items()):
         logs = (

@@ -1,4 +1,4 @@
-"""Have the last release record what the tests hold later versions to: `python -m tests.released.record`.
+"""Have the newest release record what the tests hold later versions to: `python -m tests.released.record`.
 
 The release is installed from the history, and runs the recorders of this checkout. Files that exist are kept.
 """
@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.released.releases import RELEASES, environment, install, recorded_file
+from tests.released.releases import NEWEST, environment, install, recorded_file
 from tests.support.checkout import ROOT
 
 RECORDERS = {
@@ -43,6 +43,6 @@ def record(release: str, folder: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="raftcluster-release-") as temporary:
-        record(RELEASES[-1], Path(temporary))
+        record(NEWEST, Path(temporary))
     # The branches of its additions are no longer exempt.
     subprocess.run([sys.executable, "-m", "tests.released.replicated", "--branches"], cwd=ROOT, check=True)

@@ -30,7 +30,7 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from tests.fuzz.source import Source
 from tests.fuzz.surfaces.cluster import FOUNDER, GENESIS
-from tests.released.releases import RELEASES
+from tests.released.releases import NEWEST, before
 from tests.released.replay import FIRST_INDEX, Recording, load, replay, traced
 from tests.released.scenarios import OF_ADDITIONS, SCENARIOS, Entries
 from tests.support.program import FEATURES, all_machines
@@ -168,7 +168,7 @@ def record(file: Path) -> None:
         if len(data) <= LOG_BYTES and len(zlib.compress(data)) <= COMPRESSED_BYTES:
             end = max(int.from_bytes(each[1:9]) for each in entries)
             found.append(covering(machine, entries + [entry(end + pause, []) for pause in PAUSES_MS]))
-    earlier = [each for release in RELEASES[:-1] for each in load(release)]
+    earlier = [each for release in before(NEWEST) for each in load(release)]
     covered = set().union(*(covering(each.machine, each.entries)[1] for each in earlier))
     # The scenarios of additions are kept whatever they cover: they try values, such as both sides of a limit.
     chosen = [recording for recording, _ in found[: len(OF_ADDITIONS)]]

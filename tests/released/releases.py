@@ -10,23 +10,37 @@ from pathlib import Path
 
 from tests.support.checkout import ROOT
 
-RELEASES = (
-    "920e69e",
-    "5124d0b",
-    "09acf42",
-    "accac3a",
-    "ea39fdc",
-    "6cfb578",
-    "1951555",
-    "fdf9659",
-)
-"""Their commits, oldest first. See "Making a release" in CONTRIBUTING.md."""
-BEFORE_0_2 = RELEASES[:2]
-SINCE_0_2 = RELEASES[2:]
+COMMITS = {
+    "0.1.0": "920e69e",
+    "0.1.0-later": "5124d0b",  # This later build also calls itself 0.1.0.
+    "0.2.0": "09acf42",
+    "0.3.0": "accac3a",
+    "0.4.0": "ea39fdc",
+    "0.5.0": "6cfb578",
+    "0.5.1": "1951555",
+    "0.5.2": "fdf9659",
+}
+"""The name of each release and its commit, oldest first. See "Making a release" in CONTRIBUTING.md."""
+RELEASES = tuple(COMMITS)
+OLDEST, *_, NEWEST = RELEASES
+
+
+def before(release: str) -> tuple[str, ...]:
+    """Return the releases that are older than this one, oldest first."""
+    return RELEASES[: RELEASES.index(release)]
+
+
+def since(release: str) -> tuple[str, ...]:
+    """Return this release and the later ones, oldest first."""
+    return RELEASES[RELEASES.index(release) :]
+
+
+BEFORE_0_2 = before("0.2.0")
+SINCE_0_2 = since("0.2.0")
 """The releases that have replicated objects, shared tables and held mail."""
-SINCE_0_3 = RELEASES[3:]
+SINCE_0_3 = since("0.3.0")
 """The releases that have `later_objects`, observers, and backups with held mail."""
-SINCE_0_4 = RELEASES[4:]
+SINCE_0_4 = since("0.4.0")
 """The releases that have `objects_of_0_4`."""
 
 
@@ -36,8 +50,11 @@ def recorded_file(release: str, name: str) -> Path:
 
 
 def extract(release: str, folder: Path, *paths: str) -> None:
-    """Put these files and folders of the release into `folder`. Without `paths`, that is the whole release."""
-    command = ["git", "-c", "safe.directory=*", "archive", release, *paths]
+    """Put these files and folders of the release into `folder`. Without `paths`, that is the whole release.
+
+    A commit may stand in place of the release's name.
+    """
+    command = ["git", "-c", "safe.directory=*", "archive", COMMITS.get(release, release), *paths]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, (
         f"the release {release} is not in the history of {ROOT} ({archive.stderr.decode().strip()}): "

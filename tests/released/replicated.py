@@ -45,7 +45,7 @@ from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests.fuzz.commands import Node
-from tests.released.releases import RELEASES, recorded_file
+from tests.released.releases import NEWEST, RELEASES, recorded_file
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout
 from tests.support.program import ADDITIONS, BY_DEFAULT, FEATURE_OF, all_machines
@@ -359,7 +359,7 @@ def features(release: str) -> list[str]:
 
 def unreleased() -> set[str]:
     """The additions whose code may still change."""
-    return {addition for feature in ADDITIONS.keys() - features(RELEASES[-1]) for addition in ADDITIONS[feature]}
+    return {addition for feature in ADDITIONS.keys() - features(NEWEST) for addition in ADDITIONS[feature]}
 
 
 def compare() -> Iterator[str]:

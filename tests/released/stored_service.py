@@ -18,7 +18,7 @@ from typing import Any
 import raftcluster
 from raftcluster import Node, Service
 from tests.released import held_mail, objects
-from tests.released.releases import RELEASES
+from tests.released.releases import NEWEST
 from tests.released.stored import rows
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
@@ -64,7 +64,7 @@ def has_tables(shared: Path) -> bool:
 
 
 def _fill(node: Node) -> None:
-    for module in objects.modules(RELEASES[-1]):
+    for module in objects.modules(NEWEST):
         module.fill(node, "anna")
     node.files.put("recipients.txt", "former@example.org\n", author="anna", reason="the first staff")
     node.files.put("recipients.txt", TABLES["recipients.txt"], author="bert", reason="new staff")
@@ -87,7 +87,7 @@ def _make(archive: Path) -> None:
         os.chdir(name)
         Path("shared").mkdir()
         raftcluster.init("data", cluster="kept", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
-        with service(RELEASES[-1], Path(name, "data"), Path(name, "shared"), postfix.port) as running:
+        with service(NEWEST, Path(name, "data"), Path(name, "shared"), postfix.port) as running:
             _fill(running.node)
             eventually(lambda: has_tables(Path("shared")))
             running.node.backup("state.backup", with_mail=True)

@@ -22,7 +22,7 @@ from raftcluster.membership.features import ON_REQUEST, checked
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects
-from tests.released.releases import RELEASES, SINCE_0_2
+from tests.released.releases import RELEASES, SINCE_0_2, before
 from tests.released.replay import FIRST_INDEX, Recording, load, replay
 from tests.released.replicated import Inventory, differences, new_branches
 from tests.support import checkout
@@ -31,9 +31,9 @@ from tests.support.program import ADDITIONS, FEATURE_OF, FEATURES, all_machines
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
 MACHINES = [each.name for each in all_machines()]
 COVERED = [
-    ("ea39fdc", "lists"),
-    ("6cfb578", "lists"),
-    *product(["1951555", "fdf9659"], ["cluster", "config", "lease", "lists", "notifications"]),
+    ("0.4.0", "lists"),
+    ("0.5.0", "lists"),
+    *product(["0.5.1", "0.5.2"], ["cluster", "config", "lease", "lists", "notifications"]),
 ]
 """These releases have kept no log of this machine, because none reached anything that the earlier logs do not."""
 ORIGIN = ["anna", "mx1", "reason"]
@@ -80,7 +80,7 @@ def test_released_logs_of_objects_give_the_same_results_and_tables(release: str,
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_logs_have_every_released_command_both_applied_and_rejected(release: str) -> None:
     seen = set()
-    for recording in [each for so_far in RELEASES[: RELEASES.index(release) + 1] for each in load(so_far)]:
+    for recording in [each for so_far in (*before(release), release) for each in load(so_far)]:
         for command, result in outcomes(recording):
             inner = command[-1] if isinstance(command, list) and command[:1] == [ATTRIBUTED] else command
             if isinstance(inner, list) and inner:

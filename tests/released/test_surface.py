@@ -78,7 +78,7 @@ def _parameters(words: list[str]) -> dict[str, tuple[int | None, str | None]]:
 
 
 CORRECTED = {
-    "920e69e": [
+    "0.1.0": [
         "raftcluster.Node.__init__: features=... by default, and now None",  # Both mean that none are named.
         "raftcluster.Worker.__init__: patience=10.0 by default, and now None",
         "raftcluster.Worker.__init__: timeout=120.0 by default, and now None",

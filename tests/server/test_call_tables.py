@@ -22,7 +22,7 @@ from tests.support.checkout import ROOT
 
 CLIENT = Client("unused")
 METHOD_OF = {"web.token": "web_token", "web.revoke": "revoke_web_tokens"}
-COMMIT_BEFORE = {"0.2": "5124d0b", "0.3": "09acf42", "0.4": "accac3a", "0.5": "ea39fdc"}
+COMMIT_BEFORE = {"0.2": "0.1.0-later", "0.3": "0.2.0", "0.4": "0.3.0", "0.5": "0.4.0"}
 
 
 @pytest.fixture(scope="module")

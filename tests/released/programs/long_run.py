@@ -31,7 +31,7 @@ def test_the_expected_output_is_that_of_its_release(name: str, installed: dict[s
 
 def test_the_pauses_find_that_release_0_4_holds_time_back(installed: dict[str, Path], tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=r"after a week, the program printed .*80 \['anna', 'guest'\]"):
-        assert_same_output(PROGRAMS["objects"], installed["accac3a"], tmp_path / "run", library=installed["ea39fdc"])
+        assert_same_output(PROGRAMS["objects"], installed["0.3.0"], tmp_path / "run", library=installed["0.4.0"])
 
 
 @pytest.mark.timeout(840)  # It runs some sixty tests with real nodes.

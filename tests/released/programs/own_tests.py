@@ -18,7 +18,7 @@ _PROGRAMS = ("README.md", "docs", "examples", "tests/support/python_pages.py")
 
 _CORRECTIONS = {
     # During a migration, `pop` removed a row and lost its value. It is now refused, and the row stays.
-    "accac3a": [
+    "0.3.0": [
         ("test_objects_guide.py", "pytest.raises(raftcluster.OutcomeUnknown)", "pytest.raises(raftcluster.Rejected)"),
         ("test_objects_guide.py", 'assert "b" not in new', 'assert new.delete("b")'),
         ("test_objects_guide.py", 'old.pop("d")\n', 'old.pop("d")\n        assert old.delete("d")\n'),
