@@ -2,8 +2,11 @@
 
 During an upgrade a client reaches a node of an earlier release. Its connection then passes each call through
 `for_older_node`. So the code that makes a call need not know the node's release, and catches `NodeTooOld` if it can do
-without the call. Add each new call or argument to the last row of `RELEASES`. A test compares the rows with what
-the releases have.
+without the call.
+
+The row of a released version never changes, because its nodes are known by the row's `minor`. Enter a new call or
+argument in the row of the version that is not released yet. If `RELEASES` has no such row, add one with the next
+`minor`. A test compares the rows with what each release has recorded.
 """
 
 from __future__ import annotations

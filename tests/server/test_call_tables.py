@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import json
+import re
 import types
 import typing
 from collections import abc
 from contextlib import suppress
+from itertools import pairwise
 from operator import attrgetter
 
 import pytest
@@ -16,13 +17,14 @@ import pytest
 from raftcluster import Client, NotRunning
 from raftcluster.calls.releases import RELEASES, NodeTooOld, for_older_node
 from raftcluster.internal.request_ids import is_drawing
+from raftcluster.internal.version import VERSION
 from raftcluster.server.call_server import offered_calls
 from raftcluster.testing import Cluster
-from tests.support.checkout import ROOT
+from tests.released.releases import since
+from tests.released.surface import recorded
 
 CLIENT = Client("unused")
 METHOD_OF = {"web.token": "web_token", "web.revoke": "revoke_web_tokens"}
-COMMIT_BEFORE = {"0.2": "0.1.0-later", "0.3": "0.2.0", "0.4": "0.3.0", "0.5": "0.4.0"}
 
 
 @pytest.fixture(scope="module")
@@ -91,19 +93,31 @@ def test_wrong_arguments_raise_at_each_call(arguments, named):
             CLIENT.config.entry(*arguments, **named)
 
 
-@pytest.mark.parametrize("release", COMMIT_BEFORE)
-def test_the_table_of_releases_has_what_the_release_before_lacks(release):
-    surface = json.loads((ROOT / "tests/released" / COMMIT_BEFORE[release] / "surface.json").read_text())
-    later = [each for each in RELEASES if each.release >= release]
+def numbers(version: str) -> list[int]:
+    """Return the numbers of a version such as 0.5 or 0.5.2, which sort as the versions do."""
+    return [int(each) for each in re.findall(r"\d+", version)]
+
+
+@pytest.mark.parametrize("release", since("0.1.0-later"))
+def test_the_rows_of_later_versions_have_exactly_what_a_release_lacks(release):
+    surface = recorded(release)
+    later = [each for each in RELEASES if numbers(each.release) > numbers(release)]
+    remedy = f"what {release} lacks belongs in the row of a later version, in raftcluster/calls/releases.py"
     if "calls on control.sock" in surface:
         added = CLIENT._calls.keys() - surface["calls on control.sock"]["members"]
-        assert added == {call for each in later for call in each.calls}
+        assert added == {call for each in later for call in each.calls}, remedy
     for call in CLIENT._calls:
         path = METHOD_OF.get(call, call)
-        if recorded := surface.get(f"client.{path}"):
-            released = {each.partition("=")[0].lstrip("*") for each in recorded["call"]}
+        if method := surface.get(f"client.{path}"):
+            released = {each.partition("=")[0].lstrip("*") for each in method["call"]}
             added = inspect.signature(attrgetter(path)(CLIENT)).parameters.keys() - released
-            assert added == {name for each in later for name in each.arguments.get(call, ())}, call
+            assert added == {name for each in later for name in each.arguments.get(call, ())}, f"{call}: {remedy}"
+
+
+def test_each_row_has_a_later_version_and_the_next_minor():
+    for earlier, later in pairwise(RELEASES):
+        assert numbers(earlier.release) < numbers(later.release) <= numbers(VERSION)
+        assert later.minor == earlier.minor + 1
 
 
 def test_an_older_node_gets_only_the_arguments_that_it_knows():
