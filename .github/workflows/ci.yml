@@ -24,4 +24,6 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Docker mounts /dev/shm with noexec. The tests run programs from their data, so ./run would use the disk instead.
+      - run: mount -o remount,exec /dev/shm
       - run: bash .ci/run
