@@ -1,4 +1,4 @@
-"""Run the tests that are nearest to the files which differ from a commit: `./run check [COMMIT]`."""
+"""Run the tests for the files which differ from a commit: `./run check [COMMIT]`."""
 
 import argparse
 import subprocess

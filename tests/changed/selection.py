@@ -1,27 +1,84 @@
-"""Chooses the test files that are nearest to some changed files. This module does no input or output."""
+"""Chooses the test files for some changed files. This module does no input or output.
+
+A change gets the tests that are nearest to it. Some tests judge code that they do not import: those of the contracts,
+the replay of released logs, the simulation and others. `CALLED_FOR` says which changes get these.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.support.checkout import LIBRARY, module_name
 
+
+class Rule(NamedTuple):
+    """A change in one of the `places` calls for the `tests`. Both are files or folders, separated by white space."""
+
+    places: str
+    tests: str
+
+
 HOUSE = Path("tests/house")
-OF_ALL_SOURCE = {HOUSE / "test_imports.py", HOUSE / "test_rules.py"}
+_MACHINES = """
+    raftcluster/config raftcluster/leases raftcluster/membership raftcluster/notifications raftcluster/objects
+    raftcluster/mail/greylist/machine raftcluster/mail/greylist/lists raftcluster/mail/quarantine
+"""
+CALLED_FOR = {
+    "contracts": Rule(
+        places=" ".join(LIBRARY),
+        tests="""
+            tests/house/test_alarm_page.py tests/house/test_docs.py tests/house/test_failpoints.py
+            tests/house/test_imports.py tests/house/test_rules.py tests/house/test_threads.py
+            tests/library/test_public_names.py tests/library/test_signatures.py tests/node/test_status_keys.py
+            tests/server/test_call_tables.py tests/server/test_rights.py tests/server/test_worker_surface.py
+            tests/released/test_replicated.py tests/released/test_surface.py
+        """,
+    ),
+    "simulation": Rule(
+        places=f"{_MACHINES} raftcluster/consensus raftcluster/node storage tests/simulation tests/checkers",
+        tests="tests/simulation/test_simulation.py",
+    ),
+    "released data": Rule(
+        places="storage raftcluster/codec.py raftcluster/lifecycle/backup tests/released",
+        tests="tests/released/test_stored.py tests/released/test_stored_service.py",
+    ),
+    "weeks of mail": Rule(
+        places="raftcluster/mail/greylist raftcluster/mail/desk",
+        tests="tests/mail/weeks/test_weeks.py",
+    ),
+    "likeness of C and Python": Rule(
+        places="raftcluster/mail/greylist raftcluster/mail/policy raftcluster/native storage",
+        tests="tests/native",
+    ),
+}
+"""The contracts include the replay of the released logs, because the code of `apply` reaches into many packages."""
 
 
 def tests_of(changed: Iterable[Path], tests: Mapping[Path, str]) -> list[Path]:
     """Return the files to run. `tests` has the text of each test file that may be chosen."""
-    return sorted({test for file in changed for test in _nearest(file, tests)} & set(tests))
+    chosen = {test for file in changed for test in _nearest(file, tests) | _called_for(file, tests)}
+    return sorted(chosen & set(tests))
+
+
+def _called_for(file: Path, tests: Iterable[Path]) -> set[Path]:
+    if file.suffix == ".md" or file.name.startswith("test_"):
+        return set()
+    rules = [rule for rule in CALLED_FOR.values() if _is_within(file, rule.places)]
+    return {test for test in tests if any(_is_within(test, rule.tests) for rule in rules)}
+
+
+def _is_within(file: Path, places: str) -> bool:
+    return any(map(file.is_relative_to, places.split()))
 
 
 def _nearest(file: Path, tests: Mapping[Path, str]) -> set[Path]:
     if file in tests:
         return {file}
-    if file.parts[0] in LIBRARY:
-        return OF_ALL_SOURCE | _of_source(file, tests)
+    if file.parts[0] in LIBRARY and file.suffix != ".md":
+        return _of_source(file, tests)
     if file.suffix == ".py":
         return _importers(file, tests) | _readers(file, tests)
     return {HOUSE / "test_docs.py"} | _readers(file, tests)

@@ -1,10 +1,11 @@
-"""`./run check` chooses the tests that are nearest to a change."""
+"""`./run check` chooses the tests that are nearest to a change, and those that judge it from afar."""
 
 from pathlib import Path
 
 import pytest
 
 from tests.changed import selection
+from tests.support.checkout import ROOT
 
 TESTS = {
     "tests/storage/test_log.py": "",
@@ -13,15 +14,17 @@ TESTS = {
     "tests/mail/test_lists.py": 'from tests.support.dns import Server\nROOT / "docs/mail/lists.md"',
     "tests/house/test_docs.py": "",
 }
+OF_THE_CHECKOUT = {file.relative_to(ROOT): "" for file in ROOT.glob("tests/**/test_*.py")}
+"""Their texts are left out, so that none is chosen for what it imports."""
 
 
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [
-        ("storage/log.py", ["test_crashes", "test_log"]),
-        ("storage/log.pxi", ["test_crashes", "test_log"]),
-        ("raftcluster/codec.py", ["test_start"]),
-        ("raftcluster/mail/policy/unnamed.py", ["test_lists"]),
+        ("storage/log.py", ["test_docs", "test_crashes", "test_log"]),
+        ("storage/log.pxi", ["test_docs", "test_crashes", "test_log"]),
+        ("raftcluster/codec.py", ["test_docs", "test_start"]),
+        ("raftcluster/mail/policy/unnamed.py", ["test_docs", "test_lists"]),
         ("tests/support/dns.py", ["test_lists"]),
         ("tests/node/test_start.py", ["test_start"]),
         ("tests/node/test_deleted.py", []),
@@ -31,3 +34,33 @@ TESTS = {
 def test_the_nearest_tests_are_chosen(changed, expected):
     chosen = selection.tests_of([Path(changed)], {Path(name): text for name, text in TESTS.items()})
     assert [each.stem for each in chosen] == expected
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ("raftcluster/mail/greylist/machine/settings.py", "released/test_replicated.py"),
+        ("raftcluster/mail/greylist/machine/settings.py", "server/test_call_tables.py"),
+        ("raftcluster/mail/greylist/machine/batch.pxi", "native/test_check_batch.py"),
+        ("raftcluster/mail/greylist/any/folder/file.py", "mail/weeks/test_weeks.py"),
+        ("raftcluster/consensus/pysyncobj_adapter.py", "simulation/test_simulation.py"),
+        ("raftcluster/mail/files/remote.py", "server/test_rights.py"),
+        ("storage/segment.py", "released/test_stored.py"),
+        ("cli/serve.py", "released/test_surface.py"),
+    ],
+)
+def test_a_change_gets_the_tests_that_judge_it_from_afar(changed: str, expected: str) -> None:
+    assert Path("tests", expected) in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
+
+
+@pytest.mark.parametrize(
+    "changed", ["cli/serve.py", "raftcluster/consensus/DESIGN.md", "tests/simulation/test_soak.py"]
+)
+def test_no_simulation_runs_for_a_change_that_cannot_affect_it(changed: str) -> None:
+    assert Path("tests/simulation/test_simulation.py") not in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
+
+
+@pytest.mark.parametrize("name", selection.CALLED_FOR)
+def test_the_places_and_tests_of_a_rule_exist(name: str) -> None:
+    rule = selection.CALLED_FOR[name]
+    assert [path for path in f"{rule.places} {rule.tests}".split() if not (ROOT / path).exists()] == []
