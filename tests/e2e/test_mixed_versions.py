@@ -1,6 +1,7 @@
 """Released and new nodes run in every mixture, under leaders of both versions, while mail comes in.
 
-The nodes are real processes on the loopback. Each release is installed from the history of the checkout.
+The nodes are real processes on the loopback. Each release is installed from the history of the checkout. CI runs each
+test with its oldest release and with the newest release. The others are marked `long`: naming this file runs them, too.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from raftcluster.membership.joining import join
 from raftcluster.transport.connect import NoReverseLink
 from tests.released import held_mail, member, replicated
 from tests.released.member import SECONDS
-from tests.released.releases import BEFORE_0_2, RELEASES, SINCE_0_2, environment
+from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.clusters import joined
@@ -42,6 +43,13 @@ PREMATURE = {
     "cluster command product": ["product", "renamed"],
 }
 """Addition -> a command that new nodes would apply if its feature were enabled."""
+
+
+def with_each(releases: tuple[str, ...]) -> pytest.MarkDecorator:
+    """Run a test with each of these releases, which is long unless it is the first of them or the newest of all."""
+    in_ci = (releases[0], NEWEST)
+    cases = [pytest.param(each, marks=[] if each in in_ci else [pytest.mark.long]) for each in releases]
+    return pytest.mark.parametrize("release", cases)
 
 
 class Process:
@@ -203,7 +211,7 @@ def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
         eventually(names_them, SECONDS, f"the refusal names {lacking}")
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@with_each(RELEASES)
 @pytest.mark.timeout(900)  # It starts eight processes in turn, which takes minutes on a busy machine.
 def test_a_released_cluster_is_upgraded_node_by_node(
     release: str, nodes: list[Process], postfix: SmtpServer, installed: Callable[[str], Path]
@@ -257,7 +265,7 @@ def test_a_released_cluster_is_upgraded_node_by_node(
     mx2.do("verify")
 
 
-@pytest.mark.parametrize("release", SINCE_0_2)
+@with_each(SINCE_0_2)
 def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_rejoins(
     release: str, nodes: list[Process], installed: Callable[[str], Path]
 ) -> None:
@@ -285,7 +293,7 @@ def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_re
     mx1.do("verify")
 
 
-@pytest.mark.parametrize("release", BEFORE_0_2)
+@with_each(BEFORE_0_2)
 def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once_upgraded(
     release: str, nodes: list[Process], installed: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
