@@ -2,13 +2,13 @@
 
 `record` runs it under that release. The commands are those that handles and the node itself send while every command of
 the `objects.modules` is called. Each object gets a second log, which has nonsense before each command, and a third, in
-which the commands are pinned to a schema.
+which the commands are pinned to a schema. A log is kept if it executes code or gets a rejection that no log of an
+earlier release does.
 """
 
 from __future__ import annotations
 
 import logging
-import lzma
 import sys
 from decimal import Decimal
 from functools import partial
@@ -24,9 +24,9 @@ from raftcluster.testing import Cluster
 from tests.released import later_objects, objects, objects_of_0_4
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
 from tests.released.objects import ENTRY, Blocked, Jobs, Ledger, Sent, Users, Visits, rejection
-from tests.released.recorder import PAUSES_MS, SEED, Commands, Log, entry, spoilt, to_log, with_features
-from tests.released.releases import NEWEST
-from tests.released.replay import FIRST_INDEX, replay
+from tests.released.recorder import PAUSES_MS, SEED, Commands, Log, covering, entry, spoilt, to_log, with_features
+from tests.released.releases import NEWEST, before
+from tests.released.replay import FIRST_INDEX, load, save
 from tests.support.program import all_machines
 
 NONSENSE = 6
@@ -171,20 +171,26 @@ def _pinned(name: str, schema: int, commands: Commands) -> Log:
 
 
 def record(file: Path) -> None:
-    """Write the logs to `file`."""
+    """Write the logs that are kept to `file`."""
     logging.disable()  # Some commands make an object fail, which is a result, too.
     random = Random(SEED)
     recordings = []
     make = partial(with_objects, NEWEST)
     schemas = {each.name: each.schema for each in make()}
-    for name, commands in sorted(_applied().items()):
+    applied = _applied()
+    earlier = [each for release in before(NEWEST) for each in load(release, file.name)]
+    covered = set().union(*(covering(make, each.machine, each.entries)[1] for each in earlier))
+    for name, commands in sorted(applied.items()):
         logs = (
             to_log(name, _repeated(commands)),
             to_log(name, _with_nonsense(commands, random)),
             _pinned(name, schemas[name], commands),
         )
-        recordings += [replay(make, *with_features(log)) for log in logs]
-    file.write_bytes(lzma.compress(pack(recordings)))
+        for log in logs:
+            recording, reached = covering(make, *with_features(log))
+            if reached - covered or name not in {each.machine for each in earlier}:
+                recordings.append(recording)
+    save(file, recordings)
 
 
 if __name__ == "__main__":

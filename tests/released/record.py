@@ -1,48 +1,88 @@
 """Have the newest release record what the tests hold later versions to: `python -m tests.released.record`.
 
-The release is installed from the history, and runs the recorders of this checkout. Files that exist are kept.
+The release is installed from the history, and runs the recorders of this checkout. Only what it has changed is kept;
+for the rest, the files of earlier releases serve. Files that exist are not made again.
 """
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.released.releases import NEWEST, environment, install, recorded_file
+from tests.released.releases import NEWEST, PREVIOUS, before, environment, file_in_force, install, recorded_file
 from tests.support.checkout import ROOT
 
+INVENTORY = "replicated.json"
 RECORDERS = {
     "surface.json": "surface",
+    "objects.msgpack.xz": "object_logs",
+    "logs.msgpack.xz": "recorder",
+    INVENTORY: "replicated --release",
     "stored.tar.xz": "stored",
     "production.tar.xz": "stored --production",
     "service.tar.xz": "stored_service",
-    "objects.msgpack.xz": "object_logs",
-    "logs.msgpack.xz": "recorder",
-    "replicated.json": "replicated --release",
 }
 """File -> the module beside this one that writes it, with its options. The inventory needs the logs."""
+ARCHIVES = [name for name in RECORDERS if name.endswith(".tar.xz")]
 
 
-def record(release: str, folder: Path) -> None:
-    install(release, folder)
+def layout(archive: Path) -> set[str]:
+    """Return the names of an archive's files and the keys of those in JSON, without numbers and ids."""
+    found = set()
+    with tarfile.open(archive) as packed:
+        for file in packed:
+            found.add(file.name)
+            if file.name.endswith(".json") and (content := packed.extractfile(file)):
+                value = json.load(content)
+                keys = value["state"] if file.name == "expected.json" else value
+                found |= {f"{file.name} {key}" for key in keys if isinstance(keys, dict)}
+    return {re.sub(r"[0-9a-f]{16,}|\d+", "N", each) for each in found}
+
+
+def has_new_format(release: str, made: Path) -> bool:
+    """Return True if the archives in the folder `made` may have a format that those before this release lack.
+
+    The binary files cannot be compared. So a release such as 0.6.0 always counts as a new format. One such as 0.6.1
+    does if it has changed the inventory, which has the versions of the files, or has added a file or a key.
+    """
+    if release.endswith(".0") or (made / INVENTORY).exists():
+        return True
+    *_, previous = before(release)
+    return any(layout(made / name) - layout(file_in_force(previous, name)) for name in ARCHIVES)
+
+
+def record(folder: Path) -> None:
+    """Install the newest release in `folder`, have it make its files there, and copy those that add something."""
+    install(NEWEST, folder)
+    kept = recorded_file(NEWEST, INVENTORY).parent
+    made = folder / kept.relative_to(ROOT)
+    for each in (kept, made):
+        each.mkdir(exist_ok=True)
     for name, recorder in RECORDERS.items():
-        file = recorded_file(release, name)
-        if file.exists():
-            continue
-        made = folder / file.relative_to(ROOT)
-        for path in (file, made):
-            path.parent.mkdir(exist_ok=True)
-        command = [sys.executable, "-m", *f"tests.released.{recorder}".split(), str(made)]
-        subprocess.run(command, cwd=folder, env=environment(folder) | {"PYTHONHASHSEED": "0"}, check=True)
-        shutil.copy(made, file)
-        print(f"{file.relative_to(ROOT)}: {file.stat().st_size} bytes")
+        if not (kept / name).exists():
+            command = [sys.executable, "-m", *f"tests.released.{recorder}".split(), str(made / name)]
+            subprocess.run(command, cwd=folder, env=environment(folder) | {"PYTHONHASHSEED": "0"}, check=True)
+    if (made / INVENTORY).read_text() == file_in_force(PREVIOUS, INVENTORY).read_text():
+        (made / INVENTORY).unlink()
+    if not has_new_format(NEWEST, made):
+        for name in ARCHIVES:
+            (made / name).unlink()
+    for name in RECORDERS:
+        if (made / name).exists():
+            shutil.copy(made / name, kept / name)
+            print(f"{name}: {(kept / name).stat().st_size} bytes")
+        else:
+            print(f"{name}: adds nothing to the earlier releases")
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="raftcluster-release-") as temporary:
-        record(NEWEST, Path(temporary))
+        record(Path(temporary))
     # The branches of its additions are no longer exempt.
     subprocess.run([sys.executable, "-m", "tests.released.replicated", "--branches"], cwd=ROOT, check=True)

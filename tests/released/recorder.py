@@ -9,13 +9,13 @@ releases included.
 from __future__ import annotations
 
 import logging
-import lzma
 import os
 import re
 import sys
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
@@ -28,10 +28,12 @@ from raftcluster.codec import pack, unpack
 from raftcluster.consensus.applier import Applier
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
+from tests.fuzz.commands import Make
 from tests.fuzz.source import Source
 from tests.fuzz.surfaces.cluster import FOUNDER, GENESIS
+from tests.released import objects
 from tests.released.releases import NEWEST, before
-from tests.released.replay import FIRST_INDEX, Recording, load, replay, traced
+from tests.released.replay import FIRST_INDEX, Recording, load, replay, save, traced
 from tests.released.scenarios import OF_ADDITIONS, SCENARIOS, Entries
 from tests.support.program import FEATURES, all_machines
 
@@ -146,38 +148,48 @@ def candidates(seed: int) -> Iterator[Log]:
 
 
 def rejections(recording: Recording) -> set[tuple[str, ...]]:
-    """Code and first two words of each: one line of source rejects many fields."""
+    """Return the code and the first two words of each rejection, because one line of source rejects many fields.
+
+    The ids of messages are left out: they differ from run to run, and would make every log look new.
+    """
     results = [result for packed in recording.results for operation in unpack(packed) for result in operation]
-    return {
-        (recording.machine, each[1], *takewhile(str.isalnum, each[2].split()[:2])) for each in results if each[0] == 1
-    }
+    texts = [(each[1], re.sub(r"\b[0-9a-f]{32}\b", "ID", each[2])) for each in results if each[0] == 1]
+    return {(recording.machine, code, *takewhile(str.isalnum, text.split()[:2])) for code, text in texts}
+
+
+@cache
+def _traced_files() -> set[str]:
+    """Return the library's files above the storage, and those with the classes of the recorded objects."""
+    library = [each for each in Path("raftcluster").absolute().glob("*/**/*.py") if "storage" not in each.parts]
+    return {*map(str, library), *(str(module.__file__) for module in objects.modules(NEWEST))}
+
+
+def covering(make: Make, machine: str, entries: list[bytes]) -> tuple[Recording, set[Any]]:
+    """Replay a log. Return its outcome, and the code and the rejections that it has reached."""
+    with traced(_traced_files()) as arcs:
+        recording = replay(make, machine, entries)
+    return recording, arcs | rejections(recording)
 
 
 def record(file: Path) -> None:
     print(f"seed {SEED}")
-    files = {str(each) for each in Path("raftcluster").absolute().glob("*/**/*.py") if "storage" not in each.parts}
-
-    def covering(machine: str, entries: list[bytes]) -> tuple[Recording, set[Any]]:
-        with traced(files) as arcs:
-            recording = replay(all_machines, machine, entries)
-        return recording, arcs | rejections(recording)
-
+    logs = list(map(with_features, candidates(SEED)))
+    # The earlier logs come first, so that code which only fills a cache does not count as new.
+    earlier = [each for release in before(NEWEST) for each in load(release)]
+    covered = set().union(*(covering(all_machines, each.machine, each.entries)[1] for each in earlier))
     found = []
-    for machine, entries in map(with_features, candidates(SEED)):
+    for machine, entries in logs:
         data = b"".join(entries)
         if len(data) <= LOG_BYTES and len(zlib.compress(data)) <= COMPRESSED_BYTES:
             end = max(int.from_bytes(each[1:9]) for each in entries)
-            found.append(covering(machine, entries + [entry(end + pause, []) for pause in PAUSES_MS]))
-    earlier = [each for release in before(NEWEST) for each in load(release)]
-    covered = set().union(*(covering(each.machine, each.entries)[1] for each in earlier))
-    # The scenarios of additions are kept whatever they cover: they try values, such as both sides of a limit.
-    chosen = [recording for recording, _ in found[: len(OF_ADDITIONS)]]
+            found.append(covering(all_machines, machine, entries + [entry(end + pause, []) for pause in PAUSES_MS]))
+    # A new scenario of an addition is kept whatever it covers: it tries values, such as both sides of a limit.
+    chosen = [recording for recording, _ in found[: len(OF_ADDITIONS)] if recording not in earlier]
     covered = covered.union(*(new for _, new in found[: len(OF_ADDITIONS)]))
     while found := [(recording, rest) for recording, new in found if (rest := new - covered)]:
         best, covered = max(found, key=lambda each: len(each[1]) / len(each[0].entries))
         chosen.append(best)
-    file.write_bytes(lzma.compress(pack(sorted(chosen, key=lambda each: each.machine))))
-    print(f"{len(chosen)} logs, {sum(len(each.entries) for each in chosen)} entries")
+    save(file, sorted(chosen, key=lambda each: each.machine))
 
 
 if __name__ == "__main__":

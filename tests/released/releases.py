@@ -22,7 +22,7 @@ COMMITS = {
 }
 """The name of each release and its commit, oldest first. See "Making a release" in CONTRIBUTING.md."""
 RELEASES = tuple(COMMITS)
-OLDEST, *_, NEWEST = RELEASES
+OLDEST, *_, PREVIOUS, NEWEST = RELEASES
 
 
 def before(release: str) -> tuple[str, ...]:
@@ -47,6 +47,17 @@ SINCE_0_4 = since("0.4.0")
 def recorded_file(release: str, name: str) -> Path:
     """The place of a file that this release has made."""
     return Path(__file__).parent / release / name
+
+
+def having(name: str) -> list[str]:
+    """Return the releases that have kept a file of this name. That of the others added nothing to an earlier one."""
+    return [release for release in RELEASES if recorded_file(release, name).exists()]
+
+
+def file_in_force(release: str, name: str) -> Path:
+    """Return this release's file, or the earlier one that serves for it."""
+    keeper = max(set(having(name)) & {*before(release), release}, key=RELEASES.index)
+    return recorded_file(keeper, name)
 
 
 def extract(release: str, folder: Path, *paths: str) -> None:

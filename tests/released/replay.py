@@ -7,6 +7,7 @@ import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -46,8 +47,19 @@ def replay(make: Make, machine: str, entries: list[bytes]) -> Recording:
 
 
 def load(release: str, name: str = "logs.msgpack.xz") -> list[Recording]:
-    data = lzma.decompress(recorded_file(release, name).read_bytes())
+    """Return the logs that a release has kept. It has no file if none of its logs added anything to earlier ones."""
+    file = recorded_file(release, name)
+    if not file.exists():
+        return []
+    data = lzma.decompress(file.read_bytes())
     return [Recording(*each) for each in unpack(data, limit_bytes=len(data))]
+
+
+def save(file: Path, recordings: list[Recording]) -> None:
+    """Write the logs for `load`, if there are any."""
+    print(f"{len(recordings)} logs, {sum(len(each.entries) for each in recordings)} entries")
+    if recordings:
+        file.write_bytes(lzma.compress(pack(recordings)))
 
 
 @contextmanager

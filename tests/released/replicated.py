@@ -45,7 +45,7 @@ from raftcluster.membership.joining import join_protocol
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests.fuzz.commands import Node
-from tests.released.releases import NEWEST, RELEASES, recorded_file
+from tests.released.releases import NEWEST, file_in_force, having
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout
 from tests.support.program import ADDITIONS, BY_DEFAULT, FEATURE_OF, all_machines
@@ -164,7 +164,7 @@ def take(unreleased: set[str], *, all_texts: bool) -> tuple[Inventory, Branches]
             if hasattr(cached, "cache_clear"):
                 cached.cache_clear()
     with traced(set(modules)) as arcs:
-        for release in RELEASES:
+        for release in having("logs.msgpack.xz"):
             for each in load(release):
                 _apply(each)
     found = Inventory(names(), {}, [])
@@ -346,7 +346,7 @@ def _constants(function: ast.AST, module: ModuleType, place: str) -> Iterator[tu
 
 
 def read(release: str) -> Inventory:
-    return Inventory(**json.loads(recorded_file(release, "replicated.json").read_text()))
+    return Inventory(**json.loads(file_in_force(release, "replicated.json").read_text()))
 
 
 def write(file: Path, content: dict[str, Any]) -> None:
@@ -364,7 +364,7 @@ def unreleased() -> set[str]:
 
 def compare() -> Iterator[str]:
     present, branches = take(unreleased(), all_texts=True)
-    for release in RELEASES:
+    for release in having("replicated.json"):
         yield from (f"since {release}: {each}" for each in differences(read(release), present))
     yield from new_branches(json.loads(BRANCHES.read_text()), branches)
 

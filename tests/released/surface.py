@@ -1,7 +1,8 @@
 """The public surface: names, parameters, fields of results, commands and options, as data that can be compared.
 `service_surface` adds the sockets, web routes, metrics and keys of the status.
 
-`record` runs this under a release: its surface.json says what programs written against it may use.
+`record` runs this under a release, to say what programs written against it may use. The release's surface.json has the
+entries that it has added or changed.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import builtins
 import importlib
 import inspect
 import json
+import re
 import sys
 import tempfile
 import typing
@@ -23,7 +25,7 @@ import click
 
 import raftcluster
 from raftcluster import Node, Worker
-from tests.released.releases import recorded_file
+from tests.released.releases import PREVIOUS, before, recorded_file
 from tests.released.service_surface import LATE_KEYS, service_surface
 from tests.support.helpers import eventually, free_ports
 
@@ -144,7 +146,18 @@ def surface() -> Surface:
 
 
 def recorded(release: str) -> Surface:
-    return dict(json.loads(recorded_file(release, "surface.json").read_text()))
+    """Return the whole surface of a release."""
+    found: Surface = {}
+    for each in (*before(release), release):
+        found |= json.loads(recorded_file(each, "surface.json").read_text())
+    return found
+
+
+def write_changes(file: Path, earlier: Surface, present: Surface) -> None:
+    """Write the entries that are new or have changed, one a line."""
+    changed = {name: about for name, about in present.items() if name not in earlier or earlier[name] != about}
+    lines = (f"\n{json.dumps(name)}: {json.dumps(about)}" for name, about in sorted(changed.items()))
+    file.write_text("{" + ",".join(lines) + "\n}\n")
 
 
 def _running(folder: Path) -> Iterator[tuple[str, Any]]:
@@ -297,5 +310,4 @@ def _commands() -> Iterator[tuple[str, Any]]:
 
 
 if __name__ == "__main__":
-    lines = (f"{json.dumps(name)}: {json.dumps(about)}" for name, about in sorted(surface().items()))
-    Path(sys.argv[1]).write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    write_changes(Path(sys.argv[1]), recorded(PREVIOUS), surface())

@@ -6,11 +6,11 @@ All that it adds is declared, and stays hidden until its feature is enabled.
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from functools import partial
-from itertools import product
 from typing import Any
 
 import pytest
@@ -22,20 +22,13 @@ from raftcluster.membership.features import ON_REQUEST, checked
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects
-from tests.released.releases import RELEASES, SINCE_0_2, before
+from tests.released.releases import NEWEST, before, having
 from tests.released.replay import FIRST_INDEX, Recording, load, replay
 from tests.released.replicated import Inventory, differences, new_branches
 from tests.support import checkout
 from tests.support.program import ADDITIONS, FEATURE_OF, FEATURES, all_machines
 
 GUIDE = 'See "Changing what is replicated" and "Changing the wire" in CONTRIBUTING.md.'
-MACHINES = [each.name for each in all_machines()]
-COVERED = [
-    ("0.4.0", "lists"),
-    ("0.5.0", "lists"),
-    *product(["0.5.1", "0.5.2"], ["cluster", "config", "lease", "lists", "notifications"]),
-]
-"""These releases have kept no log of this machine, because none reached anything that the earlier logs do not."""
 ORIGIN = ["anna", "mx1", "reason"]
 
 
@@ -59,7 +52,22 @@ def assert_same_outcome(released: Recording, present: Recording) -> None:
     assert present.digests == released.digests, GUIDE
 
 
-@pytest.mark.parametrize(("release", "machine"), [each for each in product(RELEASES, MACHINES) if each not in COVERED])
+def with_logs(name: str) -> list[tuple[str, str]]:
+    """Return each release together with each state machine of which its file of this name has a log."""
+    return sorted({(release, each.machine) for release in having(name) for each in load(release, name)})
+
+
+def test_every_released_state_machine_has_a_log() -> None:
+    built_in = {
+        name.removesuffix(" schema") for name in replicated.read(NEWEST).names if re.fullmatch(r"\w+ schema", name)
+    }
+    assert {machine for _, machine in with_logs("logs.msgpack.xz")} == built_in
+    assert {machine for _, machine in with_logs("objects.msgpack.xz")} == {
+        each.name for each in objects.machines(NEWEST)
+    }
+
+
+@pytest.mark.parametrize(("release", "machine"), with_logs("logs.msgpack.xz"))
 def test_released_logs_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release) if each.machine == machine]
     assert own
@@ -67,9 +75,7 @@ def test_released_logs_give_the_same_results_and_tables(release: str, machine: s
         assert_same_outcome(released, replay(all_machines, machine, released.entries))
 
 
-@pytest.mark.parametrize(
-    ("release", "machine"), [(release, each.name) for release in SINCE_0_2 for each in objects.machines(release)]
-)
+@pytest.mark.parametrize(("release", "machine"), with_logs("objects.msgpack.xz"))
 def test_released_logs_of_objects_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release, "objects.msgpack.xz") if each.machine == machine]
     assert own
@@ -77,7 +83,7 @@ def test_released_logs_of_objects_give_the_same_results_and_tables(release: str,
         assert_same_outcome(released, replay(partial(with_objects, release), machine, released.entries))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", having("replicated.json"))
 def test_the_logs_have_every_released_command_both_applied_and_rejected(release: str) -> None:
     seen = set()
     for recording in [each for so_far in (*before(release), release) for each in load(so_far)]:

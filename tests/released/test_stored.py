@@ -1,4 +1,4 @@
-"""The data directory and the backup of each release open whole.
+"""The data directory and the backup of each released format open whole.
 
 The wall clock of these tests stands where the archive was made, so that the leases, triplets and messages in it are
 alive in any year. The last test uses the real clock: a cluster of one node whose certificate has expired starts, and
@@ -19,7 +19,7 @@ from raftcluster.errors import DataVersion
 from raftcluster.internal.host import PRODUCT as OWN_PRODUCT
 from raftcluster.mail.greylist.machine.settings import ANY_DELAY
 from tests.released.archives import state_at_its_time, unpack
-from tests.released.releases import RELEASES
+from tests.released.releases import having
 from tests.released.stored import MAIL, POOL, PRODUCT, Counter, Tally, read
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
@@ -41,7 +41,7 @@ NOT_IN_BACKUPS = {
 }
 
 
-pytestmark = pytest.mark.parametrize("release", RELEASES)
+pytestmark = pytest.mark.parametrize("release", having("stored.tar.xz"))
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The replicated objects, shared tables and held mail of each release from 0.2 on open whole, and stay usable."""
+"""The replicated objects, shared tables and held mail of each released format open whole, and stay usable."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import raftcluster
 from raftcluster import Node, Rejected
 from tests.released import held_mail, objects
 from tests.released.archives import state_at_its_time, unpack
-from tests.released.releases import SINCE_0_2, SINCE_0_3
+from tests.released.releases import SINCE_0_3, having
 from tests.released.stored_service import SUBJECTS, TABLES, has_tables, read, service
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 
 SECONDS = 60.0
 
-pytestmark = [pytest.mark.parametrize("release", SINCE_0_2), pytest.mark.usefixtures("real_nodes")]
+pytestmark = [pytest.mark.parametrize("release", having("service.tar.xz")), pytest.mark.usefixtures("real_nodes")]
 
 
 @pytest.fixture

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -87,19 +85,14 @@ CORRECTED = {
 """Under the worker's defaults a call took longer than its deadline. Now both are as long as that."""
 
 
-def without_version(found: Surface) -> Surface:
-    """The default `product` is that of the running version; members compare only its name."""
-    return dict(json.loads(re.sub(r"product='raftcluster/[^']+'", "product='raftcluster'", json.dumps(found))))
-
-
 @pytest.fixture(scope="module")
 def present() -> Surface:
-    return without_version(surface())
+    return surface()
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_everything_that_was_released_is_there(release: str, present: Surface) -> None:
-    released = without_version(recorded(release))
+    released = recorded(release)
     assert len(released) > 1000
     assert differences(released, present) == CORRECTED.get(release, [])
 

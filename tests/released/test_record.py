@@ -1,0 +1,55 @@
+"""A release keeps only the recordings that add something, and those of earlier releases serve for the rest."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftcluster.codec import pack
+from tests.released.record import ARCHIVES, INVENTORY, has_new_format
+from tests.released.recorder import rejections
+from tests.released.releases import SINCE_0_2, file_in_force, having, recorded_file
+from tests.released.replay import Recording
+
+
+@pytest.fixture
+def made(tmp_path: Path) -> Path:
+    """A folder with the archives of release 0.5.0."""
+    for name in ARCHIVES:
+        shutil.copy(recorded_file("0.5.0", name), tmp_path)
+    return tmp_path
+
+
+def test_an_earlier_file_serves_for_a_release_that_has_kept_none() -> None:
+    assert file_in_force("0.5.2", INVENTORY) == recorded_file("0.5.0", INVENTORY)
+    assert file_in_force("0.4.0", INVENTORY) == recorded_file("0.4.0", INVENTORY)
+
+
+@pytest.mark.parametrize("name", ARCHIVES)
+def test_each_release_with_new_features_has_its_archives(name: str) -> None:
+    assert {release for release in SINCE_0_2 if release.endswith(".0")} <= set(having(name))
+
+
+def test_the_same_layout_is_a_new_format_only_in_a_release_with_new_features(made: Path) -> None:
+    assert not has_new_format("0.5.1", made)
+    assert has_new_format("0.6.0", made)
+
+
+def test_a_changed_inventory_makes_a_new_format(made: Path) -> None:
+    (made / INVENTORY).touch()
+    assert has_new_format("0.5.1", made)
+
+
+def test_a_further_file_makes_a_new_format(made: Path) -> None:
+    shutil.copy(made / "service.tar.xz", made / "production.tar.xz")
+    assert has_new_format("0.5.1", made)
+
+
+def test_a_rejection_is_not_new_because_it_names_another_message() -> None:
+    def rejected(text: str) -> set[tuple[str, ...]]:
+        return rejections(Recording("quarantine", [], [pack([[[1, "rejected", text]]])], [], {}))
+
+    assert rejected(f"{16 * '0a'} is held") == rejected(f"{16 * '1b'} is held")
+    assert rejected("sender is too long") != rejected("reason is too long")
