@@ -121,7 +121,7 @@ UNDOCUMENTED = """
     node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
     raftcluster.extension.Call.is_brief node.has_app
 """.split()
-"""Names that only the library itself uses, and that no release has recorded."""
+"""Names and fields of results that only the library itself uses. No release records them, so they may change."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
 """Methods of `Node` that serve other nodes."""
 MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "NotReplayed", "Notifications", "Quarantine"}
@@ -142,7 +142,11 @@ def surface() -> Surface:
             found |= _described(f"{module}.{name}", getattr(home, name))
     found |= _commands()
     documented = {name: about for name, about in found.items() if name.partition("(")[0] not in UNDOCUMENTED}
-    return dict(json.loads(json.dumps(documented)))
+    for name, about in documented.items():
+        if about and "members" in about:
+            about["members"] = [each for each in about["members"] if f"{name}.{each}" not in UNDOCUMENTED]
+    # The default `product` has the running version, but members compare only its name.
+    return dict(json.loads(re.sub(r"product='raftcluster/[^']+'", "product='raftcluster'", json.dumps(documented))))
 
 
 def recorded(release: str) -> Surface:

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.released.releases import RELEASES
+from tests.released.documented import undocumented_additions
+from tests.released.releases import NEWEST, RELEASES
 from tests.released.surface import Surface, recorded, surface
 
 
@@ -95,6 +96,26 @@ def test_everything_that_was_released_is_there(release: str, present: Surface) -
     released = recorded(release)
     assert len(released) > 1000
     assert differences(released, present) == CORRECTED.get(release, [])
+
+
+def test_every_new_public_name_is_documented(present: Surface) -> None:
+    assert list(undocumented_additions(recorded(NEWEST), present)) == [], (
+        "The next release would freeze these names. Begin each with an underscore, describe it in the manual, or "
+        "enter it in UNDOCUMENTED of tests/released/surface.py if only the library uses it."
+    )
+
+
+@pytest.mark.parametrize(
+    ("added", "found"),
+    [
+        ({"node.greylist.lists.speak": None}, ["node.greylist.lists.speak"]),
+        ({"node.greylist.lists.check": None}, ["node.greylist.lists.check"]),
+        ({"node.greylist.check()": {"members": ["action", "unheard_of"]}}, ["node.greylist.check().unheard_of"]),
+        ({"node.greylist.lists.add": None, "worker.greylist.acheck": None, "raftcluster.Verdict.action": None}, []),
+    ],
+)
+def test_a_name_that_the_manual_lacks_is_found(added: Surface, found: list[str]) -> None:
+    assert list(undocumented_additions({}, added)) == found
 
 
 CALL = {"f": {"call": ["a", "b=1", "*", "c=None"]}}
