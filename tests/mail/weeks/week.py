@@ -41,6 +41,24 @@ class Sender:
     hosts: list[tuple[str, str]]
 
 
+def draw_sender(chance: Random, number: int, name: str) -> Sender:
+    """Return a sender of any kind. Senders with different numbers and names have different hosts."""
+    kind = chance.choice(KINDS)
+    spf = "pass" if kind == "spf pool" else chance.choice(SPF_RESULTS)
+    clients = [f"198.18.{10 * number + host}.7" for host in range(3)]
+    pool = [(client, f"mail.{name}-post.com") for client in clients]
+    hosts = {
+        "server": pool[:1],
+        "pool": pool,
+        "changing": pool,
+        "spf pool": [(client, "unknown") for client in clients],
+        "access line": [(clients[0], "dsl-7-11-13.dynamic.carrier.com")],
+        "provider": [(clients[0], "mail-a.google.com")],
+        "member": [(MEMBER, "unknown")],
+    }.get(kind, [(clients[0], "unknown")])
+    return Sender(kind, spf, f"{name}@spf-{spf}.example", hosts)
+
+
 @dataclass
 class Page:
     """What the book has about the mail of one sender address to one recipient."""
@@ -81,7 +99,7 @@ class Week:
         self._site.reset(window=self._window // 1000, **settings)
         self.story.append(f"{settings}, window {self._window}")
         for number, name in enumerate(("anna", "bert", "cleo")):
-            sender = self._draw_sender(number, name)
+            sender = draw_sender(chance, number, name)
             for _ in range(3):
                 self._plan(chance.randrange(7 * DAY), partial(self._write, sender))
         self._plan(chance.randrange(7 * DAY), partial(self._configure, "training", False))
@@ -105,22 +123,6 @@ class Week:
             self.faults.setdefault(rule, str(example))
 
     # --- What happens
-
-    def _draw_sender(self, number: int, name: str) -> Sender:
-        kind = self._chance.choice(KINDS)
-        spf = "pass" if kind == "spf pool" else self._chance.choice(SPF_RESULTS)
-        clients = [f"198.18.{10 * number + host}.7" for host in range(3)]
-        pool = [(client, f"mail.{name}-post.com") for client in clients]
-        hosts = {
-            "server": pool[:1],
-            "pool": pool,
-            "changing": pool,
-            "spf pool": [(client, "unknown") for client in clients],
-            "access line": [(clients[0], "dsl-7-11-13.dynamic.carrier.com")],
-            "provider": [(clients[0], "mail-a.google.com")],
-            "member": [(MEMBER, "unknown")],
-        }.get(kind, [(clients[0], "unknown")])
-        return Sender(kind, spf, f"{name}@spf-{spf}.example", hosts)
 
     def _address_of(self, sender: Sender) -> str:
         return f"a{self._chance.getrandbits(64):016x}-{sender.address}" if sender.kind == "changing" else sender.address

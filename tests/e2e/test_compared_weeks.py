@@ -1,0 +1,15 @@
+"""The checkout gives the verdicts, records and mail log of a release. `tests/mail/weeks/compared` has the long run."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.mail.weeks.compared.judge import compare
+from tests.support.helpers import SEED
+
+WEEKS = 8
+
+
+def test_generated_weeks_agree_with_the_release(tmp_path: Path) -> None:
+    reports = list(compare(range(SEED, SEED + WEEKS), processes=1, cache=tmp_path))
+    assert not reports, "\n\n".join(reports)

@@ -1,0 +1,3 @@
+from tests.mail.weeks.compared.judge import main
+
+raise SystemExit(main())
