@@ -22,10 +22,6 @@ class Rule(NamedTuple):
 
 
 HOUSE = Path("tests/house")
-_MACHINES = """
-    raftcluster/config raftcluster/leases raftcluster/membership raftcluster/notifications raftcluster/objects
-    raftcluster/mail/greylist/machine raftcluster/mail/greylist/lists raftcluster/mail/quarantine
-"""
 CALLED_FOR = {
     "contracts": Rule(
         places=" ".join(LIBRARY),
@@ -38,7 +34,10 @@ CALLED_FOR = {
         """,
     ),
     "simulation": Rule(
-        places=f"{_MACHINES} raftcluster/consensus raftcluster/node storage tests/simulation tests/checkers",
+        places="""
+            raftcluster/consensus raftcluster/membership raftcluster/node raftcluster/objects storage
+            tests/simulation tests/checkers
+        """,
         tests="tests/simulation/test_simulation.py",
     ),
     "released data": Rule(
@@ -49,10 +48,13 @@ CALLED_FOR = {
         places="raftcluster/mail/greylist raftcluster/mail/desk",
         tests="tests/mail/weeks/test_weeks.py",
     ),
-    "likeness of C and Python": Rule(
-        places="raftcluster/mail/greylist raftcluster/mail/policy raftcluster/native storage",
-        tests="tests/native",
+    "greylist in C": Rule(
+        places="raftcluster/mail/greylist",
+        tests="tests/native/test_check_batch.py tests/native/test_packing.py",
     ),
+    "policy server in C": Rule(places="raftcluster/mail/policy", tests="tests/native/test_policy.py"),
+    "storage in C": Rule(places="storage", tests="tests/native/test_rows.py"),
+    "whole extension": Rule(places="raftcluster/native", tests="tests/native"),
 }
 """The contracts include the replay of the released logs, because the code of `apply` reaches into many packages."""
 
