@@ -61,11 +61,8 @@ def file_in_force(release: str, name: str) -> Path:
 
 
 def extract(release: str, folder: Path, *paths: str) -> None:
-    """Put these files and folders of the release into `folder`. Without `paths`, that is the whole release.
-
-    A commit may stand in place of the release's name.
-    """
-    command = ["git", "-c", "safe.directory=*", "archive", COMMITS.get(release, release), *paths]
+    """Put these files and folders of the release into `folder`. Without `paths`, that is the whole release."""
+    command = ["git", "-c", "safe.directory=*", "archive", COMMITS[release], *paths]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, (
         f"the release {release} is not in the history of {ROOT} ({archive.stderr.decode().strip()}): "
