@@ -6,7 +6,7 @@ These servers acknowledge nothing. The only sign that one has read everything is
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Unavailable
@@ -37,20 +37,34 @@ class Outbound:
     def __init__(self, sock: Socket) -> None:
         self._socket = sock
 
-    def send(self, data: bytes, waits: Callable[[], bool]) -> None:
-        """Send all of `data`.
+    def send(self, messages: Iterable[bytes], waits: Callable[[], bool]) -> None:
+        """Send all of the messages. Over UDP, each is a datagram.
 
         While the server reads nothing, `waits` is called repeatedly. If it returns False, this gives up with an
         `OSError`.
         """
-        view = memoryview(data)
+        # With a timeout, Python would make a second system call for each message, to ask whether there is room.
+        self._socket.settimeout(0.0)
+        for message in messages:
+            rest = memoryview(message)
+            while rest:
+                try:
+                    rest = rest[self._socket.send(rest) :]
+                except tls.WOULD_BLOCK:
+                    rest = rest[self._send_when_ready(rest, waits) :]
+
+    def _send_when_ready(self, data: memoryview, waits: Callable[[], bool]) -> int:
+        """Wait until the socket takes a part of `data`, and return the length of that part."""
         self._socket.settimeout(_SLICE_SECONDS)
-        while view:
-            try:
-                view = view[self._socket.send(view) :]
-            except TimeoutError:
-                if not waits():
-                    raise ConnectionAbortedError("given up: the receiver reads nothing") from None
+        try:
+            while True:
+                try:
+                    return self._socket.send(data)
+                except TimeoutError:
+                    if not waits():
+                        raise ConnectionAbortedError("given up: the receiver reads nothing") from None
+        finally:
+            self._socket.settimeout(0.0)
 
     def ended(self) -> str | None:
         """Return the reason why the connection has ended, or None while it is open. This never blocks."""

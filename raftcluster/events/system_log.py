@@ -125,7 +125,7 @@ def _origin_fields(program: str, facility: int, seconds: float) -> dict[str, str
 
 def iso_time(seconds: float) -> str:
     """A time as RFC 5424 has it."""
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return datetime.fromtimestamp(seconds, UTC).isoformat("T", "microseconds").replace("+00:00", "Z")
 
 
 def _journal_fields(event: Event, facility: int, suffix: str) -> Iterator[tuple[str, str]]:

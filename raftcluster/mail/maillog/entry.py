@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, cast
 
 from raftcluster.mail.greylist.machine.check import Mail
@@ -103,10 +104,14 @@ _END: Final = 253_402_300_800
 _START: Final = b'{"sequence":'
 _TIME: Final = re.compile(rb'\{"sequence":\d+,"time":(\d{1,11}(?:\.\d+)?),')
 _ABOUT_WAIT: Final = re.compile(f',"action":"{REJECTED}|,"reason":"waited"'.encode())
-_TYPES: Final = {name: type(value) for name, value in MailLogEntry._field_defaults.items()} | {
-    "time": float,
-    "action": str,
-}
+_JSON_SPACE: Final = b" \t\r\n"
+_decode_json: Final = json.JSONDecoder().raw_decode
+"""`json.loads` would first guess the encoding and search for white space, which takes a third of its time."""
+_DEFAULTS: Final = MailLogEntry._field_defaults | dict.fromkeys(("sequence", "time", "action"))
+"""The values of the fields that a line leaves out. Three are required, so they get None, which has no valid type."""
+_in_order: Final = itemgetter(*MailLogEntry._fields)
+_VALID_TYPES: Final = [tuple(map(type, MailLogEntry(time, action=""))) for time in (0.0, 0)]
+"""The types of an entry's values, in their order. The time may be a whole number."""
 
 
 def to_lines(entries: Iterable[MailLogEntry | Decision], first: int) -> bytes:
@@ -180,15 +185,14 @@ def is_about_wait(line: bytes) -> bool:
 def parse(line: bytes) -> MailLogEntry | None:
     """The entry of a line; None if it is malformed. Fields of later versions are ignored."""
     try:
-        record = json.loads(line)
+        text = line.strip(_JSON_SPACE).decode("utf-8", "surrogatepass")
+        record, end = _decode_json(text)
     except (ValueError, RecursionError):
         return None
-    if not isinstance(record, dict) or not {"sequence", "time", "action"} <= record.keys():
+    if end != len(text) or type(record) is not dict:
         return None
-    known = {name: value for name, value in record.items() if name in _TYPES}
-    for name, value in known.items():
-        if type(value) is not _TYPES[name] and not (name == "time" and type(value) is int):
-            return None
-    if not 0 <= known["time"] < _END or known["sequence"] < 0:
+    values = _in_order(_DEFAULTS | record)
+    if tuple(map(type, values)) not in _VALID_TYPES:
         return None
-    return MailLogEntry(**known)
+    entry = MailLogEntry._make(values)
+    return entry if 0 <= entry.time < _END and entry.sequence >= 0 else None

@@ -9,8 +9,8 @@ the settings change, the receiver confirms by closing its side that it has read 
 
 If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry tells its length.
 
-Only durable entries are sent. During a backlog the thread pauses half of the time, after groups of half a millisecond
-each, so that it does not hold up the node.
+Only durable entries are sent. During a backlog the thread pauses half of the time, after each group of entries,
+so that it does not hold up the node.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from raftcluster.storage.directory import replace_file
 from raftcluster.transport import outbound, sockets
 from raftcluster.transport.sockets import Socket
 
-MAILLOG_EXPORT_GROUP: Final = 32
-"""This many entries are exported together, which takes 0.6 ms."""
+MAILLOG_EXPORT_GROUP: Final = 128
+"""This many entries are exported together. Their formatting blocks the interpreter's other threads for 1 ms."""
 
 
 log = logging.getLogger("raftcluster.maillog")
@@ -216,13 +216,14 @@ class Exporter(Background):
         lines, last, _, oldest = files.page(self._folder, self._sent, upto=self._durable())
         if oldest > self._sent + 1:
             self._report_gap(target, oldest)
-        entries = [entry for line in lines if (entry := parse(line)) is not None]
-        for start in range(0, len(entries), MAILLOG_EXPORT_GROUP):
+        for start in range(0, len(lines), MAILLOG_EXPORT_GROUP):
             if self._changed.is_set():
                 return True
             began = time.monotonic()
-            self._send(target, entries[start : start + MAILLOG_EXPORT_GROUP])
-            if len(entries) > 2 * MAILLOG_EXPORT_GROUP:  # a backlog
+            group = lines[start : start + MAILLOG_EXPORT_GROUP]
+            if entries := [entry for line in group if (entry := parse(line)) is not None]:
+                self._send(target, entries)
+            if len(lines) > 2 * MAILLOG_EXPORT_GROUP:  # a backlog
                 self._closed.wait(time.monotonic() - began)
         if not self._changed.is_set():
             self._sent = max(self._sent, last)

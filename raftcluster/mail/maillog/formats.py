@@ -9,14 +9,17 @@ The syslog message follows RFC 5424, 6; its text is the CEF line in UTF-8 withou
 CEF expect. The entry's number is in `meta sequenceId`, which wraps at 2147483647 (7.3.1), and unwrapped in an element
 of this project.
 
-`docs/reference/mail-log.md` is generated from the tables: `./run docs`. Pure.
+A busy node formats thousands of entries a second. So the parts of a message that do not depend on the mail are made
+once, and kept.
+
+`./run docs` generates `docs/reference/mail-log.md` from the tables. All functions are pure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from _socket import AF_INET, AF_INET6, inet_ntop, inet_pton  # Importing pysyncobj breaks socket.inet_ntop.
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
 from raftcluster.events.catalogue import SEVERITIES, Event, EventKind, Field
@@ -43,6 +46,14 @@ SYSLOG_FACILITY: Final = 2
 """mail"""
 SEQUENCE_MAX: Final = 2_147_483_647
 _HOST_CHARACTERS: Final = 255
+_ACTION_BYTES: Final = 63
+"""CEF's dictionary allows no more in `act`."""
+_REPORTER_BYTES: Final = 100
+"""CEF's dictionary allows no more in `dvchost`."""
+_KEPT_PARTS: Final = 256
+"""The recurring parts of messages are kept for this many combinations of node, category, action and source."""
+_MAPPED: Final = bytes(10) + b"\xff\xff"
+"""An IPv6 address that begins like this stands for the IPv4 address in its last four bytes."""
 
 
 class Device(NamedTuple):
@@ -147,103 +158,134 @@ OTHER: Final = EntryKind(
 )
 
 
-def kind(entry: MailLogEntry) -> EntryKind:
+def kind(category: str, action: str) -> EntryKind:
     """`OTHER` for the categories of embedding products."""
-    return KINDS.get((entry.category, entry.action), OTHER)
+    return KINDS.get((category, action), OTHER)
 
 
 def event(entry: MailLogEntry, device: Device) -> Event:
     """The entry for the operating system's event log."""
     fields: dict[str, Field] = {name: getattr(entry, name) for name in FIELDS}
     origin = device.cluster_id, device.cluster, device.node_id, device.node
-    return Event(kind(entry).event, entry.time, entry.sequence, *origin, fields)
+    return Event(kind(entry.category, entry.action).event, entry.time, entry.sequence, *origin, fields)
 
 
 # ---- CEF
 
 
 class CefKey(NamedTuple):
-    """A key of the extension."""
+    """Describes a key of the extension for the manual."""
 
     meaning: str
-    value: Callable[[MailLogEntry, Device], str]
-    """Keys with an empty value are left out."""
     label: str = ""
-    length: int = VALUE_BYTES
-    """The limit in CEF's dictionary, where it is lower."""
-
-
-def _address(client: str, version: int) -> str:
-    """Empty unless the client has an address of that IP version: receivers refuse other values in these keys."""
-    address = _parse(client)
-    return str(address) if address and address.version == version else ""
-
-
-@lru_cache(maxsize=1)  # Three keys of an entry ask for it.
-def _parse(client: str) -> IPv4Address | IPv6Address | None:
-    try:
-        address = ip_address(client.partition("%")[0])
-    except ValueError:
-        return None
-    return address.ipv4_mapped or address if isinstance(address, IPv6Address) else address
 
 
 CEF_KEYS: Final = {
-    "rt": CefKey("`time`, in milliseconds", lambda entry, _: str(round(entry.time * 1000))),
-    "src": CefKey("`client`, if it is an IPv4 address", lambda entry, _: _address(entry.client, 4)),
-    "c6a2": CefKey(
-        "`client`, if it is an IPv6 address", lambda entry, _: _address(entry.client, 6), "Source IPv6 Address"
-    ),
-    "shost": CefKey("`helo`", lambda entry, _: entry.helo),
-    "suser": CefKey(
-        "`sender`; `<>` when it is the null sender",
-        lambda entry, _: entry.sender or ("<>" if entry.category == GREYLISTING else ""),
-    ),
-    "duser": CefKey("`recipient`: that of RCPT TO", lambda entry, _: entry.recipient),
-    "act": CefKey("`action`", lambda entry, _: entry.action, length=63),
-    "cat": CefKey("`category`", lambda entry, _: entry.category),
-    "reason": CefKey("`reason`", lambda entry, _: entry.reason),
-    "msg": CefKey("`subject`", lambda entry, _: entry.subject),
-    "flexString1": CefKey("as `cs5`", lambda entry, _: entry.message_id, "Message-ID"),
-    "dhost": CefKey("the node's name", lambda _, device: device.node),
-    "deviceExternalId": CefKey("the node's id", lambda _, device: device.node_id),
-    "sourceServiceName": CefKey("`source`", lambda entry, _: entry.source),
-    "externalId": CefKey("`sequence`", lambda entry, _: str(entry.sequence)),
-    "cn1": CefKey("`seconds_left`", lambda entry, _: str(entry.seconds_left or ""), "Seconds left"),
-    "cn2": CefKey("`lost`", lambda entry, _: str(entry.lost or ""), "Entries lost"),
-    "cs1": CefKey("the cluster's name", lambda _, device: device.cluster, "Cluster"),
-    "cs2": CefKey("`instance`", lambda entry, _: entry.instance, "SMTP transaction"),
-    "cs3": CefKey("`client_name`", lambda entry, _: entry.client_name, "Client name"),
-    "cs4": CefKey("`yes` when `degraded`", lambda entry, _: "yes" if entry.degraded else "", "Degraded"),
-    "cs5": CefKey("`message_id`", lambda entry, _: entry.message_id, "Message-ID"),
-    "cs6": CefKey(
-        "`client`, if it is no address", lambda entry, _: "" if _parse(entry.client) else entry.client, "Client"
-    ),
-    "dvchost": CefKey("the node's name, as the reporting device", lambda _, device: device.node, length=100),
+    "rt": CefKey("`time`, in milliseconds"),
+    "src": CefKey("`client`, if it is an IPv4 address"),
+    "c6a2": CefKey("`client`, if it is an IPv6 address", "Source IPv6 Address"),
+    "shost": CefKey("`helo`"),
+    "suser": CefKey("`sender`; `<>` when it is the null sender"),
+    "duser": CefKey("`recipient`: that of RCPT TO"),
+    "act": CefKey("`action`"),
+    "cat": CefKey("`category`"),
+    "reason": CefKey("`reason`"),
+    "msg": CefKey("`subject`"),
+    "flexString1": CefKey("as `cs5`", "Message-ID"),
+    "dhost": CefKey("the node's name"),
+    "deviceExternalId": CefKey("the node's id"),
+    "sourceServiceName": CefKey("`source`"),
+    "externalId": CefKey("`sequence`"),
+    "cn1": CefKey("`seconds_left`", "Seconds left"),
+    "cn2": CefKey("`lost`", "Entries lost"),
+    "cs1": CefKey("the cluster's name", "Cluster"),
+    "cs2": CefKey("`instance`", "SMTP transaction"),
+    "cs3": CefKey("`client_name`", "Client name"),
+    "cs4": CefKey("`yes` when `degraded`", "Degraded"),
+    "cs5": CefKey("`message_id`", "Message-ID"),
+    "cs6": CefKey("`client`, if it is no address", "Client"),
+    "dvchost": CefKey("the node's name, as the reporting device"),
 }
+"""The keys that `_extension` writes, in its order. A test compares the two."""
 
 
 def cef_line(entry: MailLogEntry, device: Device) -> str:
     """The entry in CEF, without a line end."""
-    _, signature, name, severity = kind(entry)
-    header = "|".join(map(_header, ("raftcluster", "raftcluster", device.version, signature, name, str(severity))))
-    extension = " ".join(_pairs(entry, device, VALUE_BYTES))
-    if len(extension.encode("utf-8", "replace")) > LINE_BYTES:
-        extension = " ".join(_pairs(entry, device, SHORT_BYTES))
-    return f"CEF:0|{header}|{extension}"
+    extension = _extension(entry, device, VALUE_BYTES)
+    if len(extension.encode()) > LINE_BYTES:
+        extension = _extension(entry, device, SHORT_BYTES)
+    return _cef_header(device, entry.category, entry.action) + extension
 
 
-def _pairs(entry: MailLogEntry, device: Device, value_bytes: int) -> Iterator[str]:
-    for key, (_, value, label, length) in CEF_KEYS.items():
-        if text := value(entry, device):
-            text = _printable(text, min(length, value_bytes)).replace("\\", "\\\\").replace("=", "\\=")
-            text = text.replace("\r", "\\r").replace("\n", "\\n")
-            yield f"{key}={text}"
-            if label:
-                yield f"{key}Label={label}"
+@lru_cache(maxsize=_KEPT_PARTS)
+def _cef_header(device: Device, category: str, action: str) -> str:
+    _, signature, name, severity = kind(category, action)
+    fields = ("raftcluster", "raftcluster", device.version, signature, name, str(severity))
+    return f"CEF:0|{'|'.join(map(_header_field, fields))}|"
 
 
-def _header(text: str) -> str:
+def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
+    """Return the pairs of an entry, with values of at most `limit` bytes. A key with an empty value is left out."""
+    decision, origin, cluster, reporter = _recurring_pairs(device, entry.category, entry.action, entry.source, limit)
+    address = _address_pairs(entry.client)
+    helo = entry.helo and f" shost={_value(entry.helo, limit)}"
+    sender = entry.sender and f" suser={_value(entry.sender, limit)}"
+    if not sender and entry.category == GREYLISTING:
+        sender = " suser=<>"
+    recipient = entry.recipient and f" duser={_value(entry.recipient, limit)}"
+    reason = entry.reason and f" reason={_value(entry.reason, limit)}"
+    subject = entry.subject and f" msg={_value(entry.subject, limit)}"
+    message_id = entry.message_id and _value(entry.message_id, limit)
+    flexible_id = message_id and f" flexString1={message_id} flexString1Label=Message-ID"
+    custom_id = message_id and f" cs5={message_id} cs5Label=Message-ID"
+    left = f" cn1={str(entry.seconds_left)[:limit]} cn1Label=Seconds left" if entry.seconds_left else ""
+    lost = f" cn2={str(entry.lost)[:limit]} cn2Label=Entries lost" if entry.lost else ""
+    instance = entry.instance and f" cs2={_value(entry.instance, limit)} cs2Label=SMTP transaction"
+    name = entry.client_name and f" cs3={_value(entry.client_name, limit)} cs3Label=Client name"
+    degraded = " cs4=yes cs4Label=Degraded" if entry.degraded else ""
+    client = "" if address else entry.client and f" cs6={_value(entry.client, limit)} cs6Label=Client"
+    return (
+        f"rt={round(entry.time * 1000)}{address}{helo}{sender}{recipient}{decision}{reason}{subject}{flexible_id}"
+        f"{origin} externalId={entry.sequence}{left}{lost}{cluster}{instance}{name}{degraded}{custom_id}{client}"
+        f"{reporter}"
+    )
+
+
+@lru_cache(maxsize=_KEPT_PARTS)
+def _recurring_pairs(device: Device, category: str, action: str, source: str, limit: int) -> tuple[str, str, str, str]:
+    """Return the pairs that many entries have in common, for the four places at which they stand in the extension."""
+
+    def pair(key: str, text: str, length: int = limit) -> str:
+        return text and f" {key}={_value(text, length)}"
+
+    return (
+        pair("act", action, _ACTION_BYTES) + pair("cat", category),
+        pair("dhost", device.node) + pair("deviceExternalId", device.node_id) + pair("sourceServiceName", source),
+        device.cluster and f"{pair('cs1', device.cluster)} cs1Label=Cluster",
+        pair("dvchost", device.node, _REPORTER_BYTES),
+    )
+
+
+def _address_pairs(client: str) -> str:
+    """Return the pairs for a client's address, or nothing if it has none: receivers refuse other text in these keys."""
+    text = client.partition("%")[0]
+    try:
+        packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)
+    except (OSError, ValueError):
+        return ""
+    if len(packed) == 4 or packed.startswith(_MAPPED):
+        return f" src={inet_ntop(AF_INET, packed[-4:])}"
+    address = inet_ntop(AF_INET6, packed)
+    if "." in address:  # The C library spells `::102:304` in the obsolete form `::1.2.3.4`.
+        address = str(IPv6Address(packed))
+    return f" c6a2={address} c6a2Label=Source IPv6 Address"
+
+
+def _value(text: str, limit: int) -> str:
+    return _printable(text, limit).replace("\\", "\\\\").replace("=", "\\=").replace("\r", "\\r").replace("\n", "\\n")
+
+
+def _header_field(text: str) -> str:
     return _printable(text).replace("\\", "\\\\").replace("|", "\\|").replace("\r", " ").replace("\n", " ")
 
 
@@ -261,18 +303,31 @@ def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
 
 def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey: bool = False) -> bytes:
     """The entry as an RFC 5424 message."""
-    own = kind(entry)
-    priority = SYSLOG_FACILITY * 8 + SEVERITIES[own.event.severity]
-    stamp = iso_time(entry.time)
-    host = "".join(sign for sign in device.node if "!" <= sign <= "~")[:_HOST_CHARACTERS] or "-"
+    priority, host, signature, ids = _recurring_fields(device, entry.category, entry.action)
+    stamp = _stamp(entry.time)
     if as_postgrey and entry.category == GREYLISTING:
         return f"<{priority}>1 {stamp} {host} {PROGRAM} {pid} - - {postgrey_text(entry)}".encode()
-    node, cluster = escaped(_printable(device.node_id)), escaped(_printable(device.cluster_id))
     number = entry.sequence
-    data = f'[meta sequenceId="{(number - 1) % SEQUENCE_MAX + 1}"]'
-    data += f'[{ENTERPRISE} sequence="{number}" node="{node}" cluster="{cluster}"]'
-    head = f"<{priority}>1 {stamp} {host} raftcluster {pid} {own.signature}"
-    return f"{head} {data} {cef_line(entry, device)}".encode("utf-8", "replace")
+    return (
+        f"<{priority}>1 {stamp} {host} raftcluster {pid} {signature} "
+        f'[meta sequenceId="{(number - 1) % SEQUENCE_MAX + 1}"][{ENTERPRISE} sequence="{number}" {ids}] '
+        f"{cef_line(entry, device)}"
+    ).encode()
+
+
+_stamp: Final = lru_cache(maxsize=1)(iso_time)
+"""The entries of mails that were checked together have the same time."""
+
+
+@lru_cache(maxsize=_KEPT_PARTS)
+def _recurring_fields(device: Device, category: str, action: str) -> tuple[str, str, str, str]:
+    """Return a message's priority, its host, its MSGID, and the parameters with the ids of the node and the cluster."""
+    own = kind(category, action)
+    priority = SYSLOG_FACILITY * 8 + SEVERITIES[own.event.severity]
+    host = "".join(sign for sign in device.node if "!" <= sign <= "~")[:_HOST_CHARACTERS] or "-"
+    node = escaped(_printable(device.node_id))
+    cluster = escaped(_printable(device.cluster_id))
+    return str(priority), host, own.signature, f'node="{node}" cluster="{cluster}"'
 
 
 def octet_counted(message: bytes) -> bytes:

@@ -6,7 +6,6 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 from raftcluster.events.system_log import JOURNAL, SYSLOG, SystemLog
@@ -64,22 +63,31 @@ class SyslogReceiver(ExportTarget):
 
     def __init__(self, link: Outbound, is_datagram: bool, device: Device, as_postgrey: bool) -> None:
         self._link, self._is_datagram = link, is_datagram
-        self._to_message = partial(formats.syslog_message, device=device, pid=os.getpid(), as_postgrey=as_postgrey)
+        self._device = device
+        self._pid = os.getpid()
+        self._as_postgrey = as_postgrey
         self._probed = not is_datagram
         self.resend_seconds = 1.0 if is_datagram else 60.0
 
     def send(self, entries: Sequence[MailLogEntry], on_blocked: Callable[[], bool]) -> int:
-        messages = [self._to_message(each) for each in entries]
+        messages = [
+            formats.syslog_message(each, self._device, self._pid, as_postgrey=self._as_postgrey) for each in entries
+        ]
         if not self._is_datagram:
             messages = [b"".join(map(formats.octet_counted, messages))]
-        for each in messages:
-            self._link.send(each, on_blocked)
-            if not self._probed:  # a closed port is reported after the first datagram; the others would be lost
-                self._probed = True
-                time.sleep(PROBE_SECONDS)
-                if (reason := self._link.ended()) is not None:
-                    raise ConnectionRefusedError(reason)
-        return sum(map(len, messages))
+        size = sum(map(len, messages))
+        if not self._probed:
+            self._probe(messages.pop(0), on_blocked)
+        self._link.send(messages, on_blocked)
+        return size
+
+    def _probe(self, datagram: bytes, on_blocked: Callable[[], bool]) -> None:
+        """Send the first datagram alone. A closed port is reported only after it, and the others would be lost."""
+        self._probed = True
+        self._link.send([datagram], on_blocked)
+        time.sleep(PROBE_SECONDS)
+        if (reason := self._link.ended()) is not None:
+            raise ConnectionRefusedError(reason)
 
     def pending(self) -> int:
         return 0 if self._is_datagram else self._link.pending()

@@ -181,11 +181,10 @@ def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypa
         assert receiver.sequences() == [*range(1, 101), *range(1, 102)]
 
 
-def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender) -> None:
-    (port,) = free_ports(1)
-    with StreamReceiver(port) as receiver:
+@pytest.mark.parametrize("transport", ["tcp", "tls"], indirect=True)
+def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender, transport: StreamReceiver) -> None:
+    with transport as receiver:
         receiver.reading.clear()
-        sender.set(export=f"tcp://127.0.0.1:{port}")
         began = time.monotonic()
         while sender.state()["state"] != "blocked":
             for _ in range(200):

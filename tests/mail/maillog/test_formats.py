@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from hashlib import sha256
 
 import pytest
 
@@ -12,6 +13,7 @@ from raftcluster.mail.maillog import formats
 from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.formats import Device
 from raftcluster.mail.maillog.settings import parse_receiver
+from tests.mail.maillog.generated_lines import exported
 
 DEVICE = Device("mx1.example.org", "0b9c", "mail", "c1", "0.1.0")
 ENTRY = MailLogEntry(
@@ -55,6 +57,12 @@ def test_the_message_has_its_number_in_both_places() -> None:
     message = formats.syslog_message(ENTRY, DEVICE, 4711)
     assert message.decode() == f"{head}{own} {LINE}"
     assert formats.octet_counted(message) == b"%d " % len(message) + message
+
+
+def test_generated_lines_are_exported_with_the_bytes_of_release_0_5_2() -> None:
+    """The digest was made by that release, so the seed is fixed. `generated_lines.py` says how to find a difference."""
+    digest = sha256(b"\n".join(exported(seed=1, count=5_000))).hexdigest()
+    assert digest == "30b99d13b8fbe3ffdb0b22ffbc2bc954bd65937a316ab3dd31434c3c6be19fec"
 
 
 def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
@@ -123,6 +131,14 @@ def test_every_key_is_documented() -> None:
     keys = [key for key in unescaped(formats.cef_line(full, DEVICE)) if not key.endswith("Label")]
     assert sorted([*keys, "src", "cs6"]) == sorted(formats.CEF_KEYS)
     assert unescaped(formats.cef_line(full, DEVICE))["c6a2"] == "2001:db8::1"
+
+
+@pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::1", "unknown"])
+def test_the_order_and_the_labels_of_the_keys_are_as_documented(client: str) -> None:
+    entry = ENTRY._replace(client=client, message_id="m", subject="s", degraded=True, lost=1)
+    pairs = unescaped(formats.cef_line(entry, DEVICE))
+    written = [(key, pairs.get(f"{key}Label", "")) for key in pairs if not key.endswith("Label")]
+    assert written == [(key, each.label) for key, each in formats.CEF_KEYS.items() if key in pairs]
 
 
 @pytest.mark.parametrize(
