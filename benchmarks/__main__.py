@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from benchmarks import cases, mail, report, rounds
+from benchmarks import cases, mail, moved_site, report, rounds
 from benchmarks.load import Window
 from benchmarks.results import ROOT, Results, Row, commit, machine, release
 from benchmarks.rounds import Case
@@ -87,7 +87,8 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
         work.chmod(0o711)
         results = Results(commit(), machine(work), options.seed, baseline_name)
         window = Window(0, 0, options.warm_up, work / "mail", options.profile, options.seed)
-        mail.write_origins(window.mail, options.seed)
+        mail.write_origins(window.mail, mail.draw_origins(options.seed))
+        mail.write_origins(moved_site.origins_file(window.mail), moved_site.draw_origins(options.seed))
         print(f"{results.machine}. Data goes to {work}, samples to {file}.", flush=True)
         began = time.monotonic()
         for case, sample in rounds.measure(chosen, options.rounds, window, work / "data"):

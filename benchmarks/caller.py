@@ -8,12 +8,13 @@ It also runs on the code of earlier releases. These are the lines and their answ
     ["configure"]                                        -> the revision of `SETTINGS`
     ["run", in flight, seconds, warm-up, word, file]     -> "begin", "end", then the result
 
-Its argument says how the callers ask: `submit` or `check_many`. Without a name server the node writes no mail log
-either.
+Its argument says how the callers ask: `submit`, `check`, `acheck` or `check_many`. Without a name server the node
+writes no mail log either.
 """
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import importlib
 import json
@@ -41,7 +42,7 @@ SETTINGS: Final = {"delay": DELAY, "on_unavailable": "defer"}
 LISTS: Final = 2
 """Threads of a node that call `check_many`, each with its share of the checks in flight."""
 BLOCK: Final = 256
-"""Mails that are made at once for `submit`."""
+"""Mails that are made at once for single checks."""
 KEPT_LATENCIES: Final = 100_000
 RETRY_SECONDS: Final = 0.05
 
@@ -74,6 +75,68 @@ class Loop:
         for _ in range(in_flight):
             _Slot(self).step()
         return in_flight
+
+    def check(self, in_flight: int) -> int:
+        """Start threads that each wait for one check at a time. Returns their number."""
+        for _ in range(in_flight):
+            threading.Thread(target=self._ask_in_thread, daemon=True).start()
+        return in_flight
+
+    def acheck(self, in_flight: int) -> int:
+        """Start an event loop with tasks that each await one check at a time. Returns their number."""
+
+        async def run_tasks() -> None:
+            await asyncio.gather(*(self._ask_in_task() for _ in range(in_flight)))
+
+        threading.Thread(target=asyncio.run, args=(run_tasks(),), daemon=True).start()
+        return in_flight
+
+    def _ask_in_thread(self) -> None:
+        error = ""
+        try:
+            while not self.is_stopping and not error:
+                arguments = self._next_arguments()
+                begun = time.perf_counter()
+                error = self._count(self.greylist.check(**arguments), begun)
+        except RaftclusterError as failure:
+            error = str(failure)
+        self.ended.put(error)
+
+    async def _ask_in_task(self) -> None:
+        error = ""
+        try:
+            while not self.is_stopping and not error:
+                arguments = self._next_arguments()
+                begun = time.perf_counter()
+                error = self._count(await self.greylist.acheck(**arguments), begun)
+        except RaftclusterError as failure:
+            error = str(failure)
+        self.ended.put(error)
+
+    def _next_arguments(self) -> dict[str, Any]:
+        """Return the arguments for the check of the next mail."""
+        try:
+            fields = self.ready.popleft()
+        except IndexError:
+            fields, *rest = self.take(BLOCK)
+            self.ready += rest
+        client, name, sender, recipient, _, _, _, helo = fields
+        return {
+            "client": client,
+            "client_name": name,
+            "sender": sender,
+            "recipient": recipient,
+            "helo": helo,
+            "deadline": DEADLINE_SECONDS,
+        }
+
+    def _count(self, verdict: Verdict, begun: float) -> str:
+        """Count an answer. If the cluster has not decided it, return the reason instead."""
+        if verdict.degraded:
+            return verdict.reason
+        self.latencies.append(time.perf_counter() - begun)
+        self.passed += verdict.action == "pass"
+        return ""
 
     def check_many(self, in_flight: int) -> int:
         """Start threads that ask about lists. Returns their number."""

@@ -14,9 +14,9 @@ from benchmarks.aged import Age
 from benchmarks.objects.peers import TUNINGS, OurObjects, PySyncObj
 from benchmarks.peers import etcd, valkey
 from benchmarks.peers.hashicorp import Hashicorp
-from benchmarks.peers.ours import AgedEmbedded, AgedServed, Embedded, Failover, Served
+from benchmarks.peers.ours import AgedEmbedded, AgedServed, Embedded, Failover, MovedEmbedded, MovedServed, Served
 from benchmarks.peers.postgres import Postgres
-from benchmarks.peers.postgrey import Postgrey
+from benchmarks.peers.postgrey import Postgrey, UsedPostgrey
 from benchmarks.peers.redis import Redis
 from benchmarks.peers.workers import RedisPy, Workers
 from benchmarks.rounds import Case, Layout
@@ -25,21 +25,29 @@ BASE: Final = "base-"
 LONG_SECONDS: Final = 20
 """The headline cases, and all that are compared with them, are measured for this long in each round."""
 SHORT_SECONDS: Final = 5
+THREADS: Final = 48
+"""This many threads call `check`, a third of them inside each node."""
+TASKS: Final = 192
+"""This many tasks await `acheck`, a third of them on one event loop inside each node."""
 LARGE_SITE: Final = Age(triplets=11_000_000)
 MAJORITY: Final = "2 of 3 disks"
 ONE_DISK: Final = "1 of 3 disks"
 NO_DISK: Final = "no disk"
 
 HEADINGS: Final = {
-    "postfix": "Checks over Postfix's protocol",
-    "batches": "Checks in lists, inside a program",
-    "stores": "Single checks, beside shared stores",
+    "moved": "A site that has moved in from postgrey",
+    "postfix": "A new site: checks over Postfix's protocol",
+    "batches": "A new site: checks in lists, inside a program",
+    "stores": "A new site: single checks, beside shared stores",
     "objects": "Replicated objects",
     "workers": "Worker processes, beside redis-py",
     "conditions": "Other loads, and a fault",
 }
 """These groups of cases are published, each under its heading."""
-_WITH_TWIN: Final = ("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads")
+_WITH_TWIN: Final = (
+    *("serve-moved", "many-moved", "check-moved", "acheck-moved"),
+    *("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads"),
+)
 
 
 def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
@@ -49,6 +57,7 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
         baseline: The Python interpreter of the checkout that runs the cases `base-*`.
     """
     return {
+        "moved": _moved(),
         "postfix": _postfix(),
         "batches": _batches(),
         "stores": _stores(),
@@ -77,10 +86,20 @@ def _submit(in_flight: int) -> Case:
     return _short(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
 
 
+def _moved() -> list[Case]:
+    return [
+        _long("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=NO_DISK),
+        _long("serve-moved", "**`serve`, as installed**", 64, MovedServed),
+        _long("check-moved", "`check` in threads, as installed", THREADS, partial(MovedEmbedded, call="check")),
+        _long("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
+        _long("many-moved", "**`check_many`, as installed**", 4096, partial(MovedEmbedded, call="check_many")),
+    ]
+
+
 def _postfix() -> list[Case]:
     return [
         _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
-        _long("serve", "**`serve`, as installed**", 64, Served),
+        _long("serve", "`serve`, as installed", 64, Served),
         _long("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
         _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
         _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
@@ -93,7 +112,7 @@ def _batches() -> list[Case]:
         _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
         _long("many", "`check_many`, no DNS or mail log", 4096, many),
         _long("many-11m", "the same with 11 million triplets", 4096, partial(AgedEmbedded, age=LARGE_SITE)),
-        _long("many-defaults", "**`check_many`, as installed**", 4096, partial(many, defaults=True)),
+        _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
     ]
 
 
@@ -104,6 +123,8 @@ def _stores() -> list[Case]:
         _submit(256),
         _short("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
         _short("etcd", "etcd", 256, *etcd.LAYOUTS),
+        _long("check", "`check` in threads, as installed", THREADS, partial(Embedded, call="check", defaults=True)),
+        _long("acheck", "`acheck` in tasks, as installed", TASKS, partial(Embedded, call="acheck", defaults=True)),
     ]
 
 
@@ -153,7 +174,7 @@ def _workers() -> list[Case]:
 def _unpublished(baseline: Path | None) -> list[Case]:
     """Return the cases that only serve to compare a change with the checkout before it."""
     single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
-    ours = {case.name: case for case in (*_postfix(), *_batches(), *_objects(), *_conditions(), single)}
+    ours = {case.name: case for case in (*_moved(), *_postfix(), *_batches(), *_objects(), *_conditions(), single)}
     return [
         single,
         *(_twin(ours[name], baseline) for name in _WITH_TWIN),
@@ -183,6 +204,8 @@ class Ratio:
 
 
 RATIOS: Final = (
+    Ratio("serve-moved", "postgrey-moved", reach=3.5, aim=5),
+    Ratio("serve-moved", "postgrey-moved", reach=0.5, aim=0.3, figure="p99_ms"),
     Ratio("serve", "postgrey", reach=3.5, aim=5),
     Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
     Ratio("serve-11m", "serve", reach=0.75, aim=0.9),
@@ -195,6 +218,10 @@ RATIOS: Final = (
     Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
     Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
     # The others have no target.
+    Ratio("serve-moved", "serve"),
+    Ratio("check-moved", "check"),
+    Ratio("acheck-moved", "acheck"),
+    Ratio("many-moved", "many-defaults"),
     Ratio("many-11m", "many"),
     Ratio("serve-five", "serve"),
     Ratio("serve-plain", "serve"),

@@ -72,6 +72,8 @@ class Sample:
     """The keys that were added to aged tables."""
     expired: int = 0
     """The keys that were removed from aged tables."""
+    writing_share: float | None = None
+    """The share of the checks that wrote a record, including those of the warm-up. None if it was not counted."""
     warning: str = ""
     """The reason for which this sample must not be published."""
 

@@ -12,9 +12,9 @@ from matplotlib.figure import Figure
 from benchmarks import cases
 from benchmarks.results import Results, Row
 
-GROUPS: Final = ("postfix", "batches", "stores", "objects")
+GROUPS: Final = ("moved", "postfix", "batches", "stores", "objects")
 """The cases within each of these groups do the same work, so they share a scale."""
-OURS: Final = ("serve", "submit", "many", "counter", "dict")
+OURS: Final = ("serve", "submit", "many", "check", "acheck", "counter", "dict")
 
 
 def draw(results: Results, file: Path) -> None:
@@ -23,7 +23,7 @@ def draw(results: Results, file: Path) -> None:
         {case.name: results.rows[case.name] for case in cases.groups()[group] if case.name in results.rows}
         for group in GROUPS
     ]
-    figure = Figure(figsize=(10, 10), layout="constrained")
+    figure = Figure(figsize=(10, 12), layout="constrained")
     all_axes = figure.subplots(len(panels), height_ratios=[len(rows) for rows in panels])
     for axes, group, rows in zip(all_axes, GROUPS, panels, strict=True):
         axes.set_title(cases.HEADINGS[group], loc="left", fontweight="bold", fontsize=11)

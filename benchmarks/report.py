@@ -134,6 +134,8 @@ def _line(name: str, results: Results) -> str:
         findings = [*_ratios(name, results), *_stalls(row)]
         if turnovers := [each.expired / each.arrived for each in row.samples if each.arrived]:
             findings.append(f"{_spread(turnovers)} expired for each new one")
+        if shares := [each.writing_share for each in row.samples if each.writing_share is not None]:
+            findings.append(f"{100 * statistics.median(shares):.0f} % of the checks write a record")
     else:
         findings = [f"a pause of {_spread(row.values(row.figure))} s"]
     if row.errors:
@@ -195,6 +197,6 @@ def objections(results: Results) -> list[str]:
 def write(results: Results, root: Path = ROOT) -> None:
     """Publish a run in the checkout `root`: its samples and its table."""
     results.save(root / SAMPLES)
-    picture = f"![The rates of the table's first four groups, as bars]({PLOT})"
+    picture = f"![The rates of the table's first five groups, as bars]({PLOT})"
     before, after = (root / PAGE).read_text().split(BEGIN)
     (root / PAGE).write_text(f"{before}{BEGIN}\n{table(results)}\n\n{picture}\n\n{after[after.index(END) :]}")

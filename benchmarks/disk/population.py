@@ -32,15 +32,15 @@ class Population:
         self.triplets = triplets
         self.expired = range(triplets // MEAN_LIFE_HOURS)
         self.passed = range(triplets // 3, triplets)
-        self._origins = [line.split() for line in mail.draw_origins(seed=1, count=ORIGINS)]
+        self._origins = list(mail.draw_origins(seed=1, count=ORIGINS))
         self._settings = SettingsRevision(0, {})
         self._settings.has_aliases = True
         self._now = int(time.time() * 1000)
 
     def mail(self, number: int) -> Mail:
         """Return the mail of a triplet."""
-        client, name, domain, recipient, _ = self._origins[number % ORIGINS]
-        return Mail(client, name, mail.spell(number) + domain, recipient)
+        client, name, sender, recipient, _ = self._origins[number % ORIGINS]
+        return Mail(client, name, sender.replace("*", mail.spell(number)), recipient)
 
     def rows(self, number: int) -> list[tuple[str, bytes, bytes]]:
         """Return the table, key and value of a triplet's record, and of the aliases that a node stores with it."""

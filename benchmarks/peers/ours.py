@@ -7,21 +7,23 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
 import time
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import raftcluster
-from benchmarks import caller, creation, mail
+from benchmarks import caller, creation, mail, moved_site
 from benchmarks.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, Age, try_checkpoint
 from benchmarks.load import Sample, Window, allocated_bytes, cpu_seconds
 from benchmarks.peers import client
 from benchmarks.peers.nodes import NAMES, NODES, START_SECONDS, Nodes, Servers
-from raftcluster import native
-from raftcluster.assembly.client import Client
+from raftcluster import Client, native
 from raftcluster.errors import RaftclusterError
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
@@ -96,6 +98,48 @@ def _wait_until_settled(servers: Servers) -> None:
 def _with_turnover(sample: Sample, servers: Servers, age: Age) -> Sample:
     servers.stop()
     sample.arrived, sample.expired = age.turnover(servers.directory / NAMES[0])
+    return sample
+
+
+def _greylist_stats(servers: Servers) -> list[Mapping[str, Any]]:
+    """Return the statistics of each node, after it has applied all that the cluster has decided."""
+    nodes = [Client(servers.directory / child.name / "control.sock") for child in servers.children]
+    return [node.greylist.stats(consistency="linearizable") for node in nodes]
+
+
+def _move_in(servers: Servers, python: Path | None) -> None:
+    """Run `greylist move-in` on the database of `moved_site`. Like postgrey, it finds the whitelists in /etc."""
+    database = servers.directory / "postgrey"
+    database.mkdir()
+    moved_site.write_database(database)
+    options = database / "options"
+    options.write_text(f'POSTGREY_OPTS="--delay={mail.DELAY}"\n')
+    program = Path(python or sys.executable).with_name("raftcluster")
+    arguments: list[str | Path] = ["greylist", "move-in", "postgrey", database, "--config", options, "--json"]
+    output = subprocess.check_output([program, "-C", servers.directory / NAMES[0], *arguments], timeout=SETTLE_TIMEOUT)
+    moved = json.loads(output)
+    assert moved["lists"], "Debian's whitelists for postgrey were not found"
+    assert not moved["skipped"], moved["skipped"]
+    for stats in _greylist_stats(servers):
+        assert stats["records"] == moved_site.PASSED_TRIPLETS + moved_site.WAITING_TRIPLETS, stats
+        assert stats["allowed_clients"] == moved_site.ALLOWED_CLIENTS, stats
+    _wait_until_settled(servers)
+
+
+def writing_share(stats: Sequence[Mapping[str, Any]]) -> float:
+    """Return the share of the checks that wrote a record, from the statistics of all nodes.
+
+    Each check that the cluster decides writes the record of its triplet, or that of its allowed client. The first
+    pass by an inherited record writes one, too, but is in no count. So the share is too low by up to half a percent.
+    """
+    decided = sum(counts["deferred"] + counts["passed"] for counts in stats[0]["nodes"].values())
+    exempt = sum(sum(each["exempt"].values()) for each in stats)
+    return float(decided / (decided + exempt))
+
+
+def _measure_moved(servers: Servers, measure: Callable[[Window], Sample], window: Window) -> Sample:
+    sample = measure(replace(window, mail=moved_site.origins_file(window.mail)))
+    sample.writing_share = writing_share(_greylist_stats(servers))
     return sample
 
 
@@ -185,6 +229,17 @@ class Served(Servers):
         return complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
 
 
+class MovedServed(Served):
+    """`serve` at the site that has moved in from postgrey."""
+
+    def start(self) -> None:
+        super().start()
+        _move_in(self, self._python)
+
+    def measure(self, window: Window) -> Sample:
+        return _measure_moved(self, super().measure, window)
+
+
 class AgedServed(Served):
     """`serve` with full tables."""
 
@@ -263,6 +318,21 @@ class Embedded(Nodes):
 
     def measure(self, window: Window) -> Sample:
         return complete(super().measure(window), self.directory, self._extension if self._has_extension else IN_USE)
+
+
+class MovedEmbedded(Embedded):
+    """Callers inside the nodes, with DNS and the mail log, at the site that has moved in from postgrey."""
+
+    def __init__(self, directory: Path, *, call: str, python: Path | None = None) -> None:
+        super().__init__(directory, call=call, python=python, defaults=True)
+        self._python = python
+
+    def start(self) -> None:
+        super().start()
+        _move_in(self, self._python)
+
+    def measure(self, window: Window) -> Sample:
+        return _measure_moved(self, super().measure, window)
 
 
 class AgedEmbedded(Embedded):

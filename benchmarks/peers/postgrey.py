@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
+from dataclasses import replace
 
+from benchmarks import moved_site
 from benchmarks.load import Sample, Window
 from benchmarks.mail import DELAY
 from benchmarks.peers import client
@@ -21,9 +23,21 @@ class Postgrey(Servers):
         (self._port,) = free_ports(1)
         command = ["postgrey", f"--delay={DELAY}", f"--inet=127.0.0.1:{self._port}", f"--dbdir={self.directory}"]
         if os.getuid() == 0:
-            shutil.chown(self.directory, USER, USER)
+            for path in (self.directory, *self.directory.iterdir()):
+                shutil.chown(path, USER, USER)
             command += [f"--user={USER}", f"--group={USER}"]
         client.wait_for_port(self.spawn("postgrey", command), self._port)
 
     def measure(self, window: Window) -> Sample:
         return client.measure(window, "policy", [f"127.0.0.1:{self._port}"], self)
+
+
+class UsedPostgrey(Postgrey):
+    """postgrey with the database and the mail of `moved_site`, had that site stayed with it."""
+
+    def start(self) -> None:
+        moved_site.write_database(self.directory)
+        super().start()
+
+    def measure(self, window: Window) -> Sample:
+        return super().measure(replace(window, mail=moved_site.origins_file(window.mail)))

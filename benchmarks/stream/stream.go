@@ -17,8 +17,9 @@ const DelayMs = 5_000
 
 // Origin is one line of the file that mail.py writes.
 type Origin struct {
-	Client, Name, AtDomain, Recipient string
-	back                              float64
+	Client, Name, Recipient string
+	before, after           string // the sender's text around its `*`; without one, `before` is the whole sender
+	back                    float64
 }
 
 // Mail is one attempt. Its position differs from that of all others, also when it returns.
@@ -50,7 +51,8 @@ func Open(file, word string) (*Stream, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.origins = append(s.origins, Origin{fields[0], fields[1], fields[2], fields[3], back})
+		before, after, _ := strings.Cut(fields[2], "*")
+		s.origins = append(s.origins, Origin{fields[0], fields[1], fields[3], before, after, back})
 	}
 	return s, nil
 }
@@ -63,6 +65,9 @@ func (s *Stream) Next() Mail {
 		number = int64(float64(number) * s.origins[number%size].back)
 	}
 	origin := &s.origins[number%size]
+	if origin.after == "" {
+		return Mail{origin, origin.before, position}
+	}
 	letters := strconv.AppendInt(make([]byte, 0, 20), number, 10)
 	if len(letters) < 4 {
 		letters = fmt.Appendf(nil, "%04d", number)
@@ -70,7 +75,7 @@ func (s *Stream) Next() Mail {
 	for i, digit := range letters {
 		letters[i] = "ghjklmnpqr"[digit-'0']
 	}
-	return Mail{origin, s.word + string(letters) + origin.AtDomain, position}
+	return Mail{origin, origin.before + s.word + string(letters) + origin.after, position}
 }
 
 func (s *Stream) Sent() int64 { return s.sent.Load() }

@@ -172,6 +172,13 @@ def test_a_stall_is_published_in_the_row_of_its_case() -> None:
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
 
+def test_a_row_says_how_many_of_its_checks_write_if_they_were_counted() -> None:
+    results = whole_run()
+    assert "write a record" not in report.table(results)
+    results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.81)]
+    assert "of `serve`<br>80 % of the checks write a record |" in report.table(results)
+
+
 def test_the_page_has_the_table_of_the_published_samples() -> None:
     assert report.table(Results.load(ROOT / report.SAMPLES)) in (ROOT / report.PAGE).read_text()
 

@@ -15,7 +15,7 @@ SEED = 1
 
 @pytest.fixture
 def origins(tmp_path: Path) -> Path:
-    mail.write_origins(tmp_path / "mail", SEED, 100)
+    mail.write_origins(tmp_path / "mail", mail.draw_origins(SEED, 100))
     return tmp_path / "mail"
 
 
