@@ -45,6 +45,8 @@ IN_THE_COMMAND = frozenset(
 A change of another setting may take a second to act, so the week has both nodes read it.
 """
 RECORDED = Path(__file__).parents[2] / "greylist" / "importers"
+ODD_SENDERS = Path(__file__).parent / "recorded"
+"""These databases of postgrey know senders with digits, extensions, BATV, SRS, capitals and other alphabets."""
 WHITELISTS = {
     "whitelist_clients": "bert-post.com\n/^mail\\.former1[0-9]\\.com$/\n198.18.40.0/22\n195.235.39\n",
     "whitelist_recipients": "postmaster@\nabuse@\nother.example\n",
@@ -67,13 +69,15 @@ class Database(NamedTuple):
 
 
 DATABASES = (
-    *[Database("postgrey", RECORDED / "postgrey.txt", "--delay=1")] * 4,
+    *[Database("postgrey", ODD_SENDERS / "postgrey.txt", "--delay=1")] * 6,
+    Database("postgrey", ODD_SENDERS / "postgrey-privacy.txt", "--delay=1 --privacy"),
+    Database("postgrey", RECORDED / "postgrey.txt", "--delay=1"),
     Database("postgrey", RECORDED / "postgrey.txt", "--delay=1 --auto-whitelist-clients=1"),
-    Database("postgrey", RECORDED / "postgrey-privacy.txt", "--delay=1 --privacy"),
     Database("postgrey", RECORDED / "postgrey-privacy.txt", "--delay=1 --privacy --auto-whitelist-clients=1"),
     Database("postgrey", RECORDED / "postgrey-by-host.txt", "--delay=1 --lookup-by-host"),
     Database("sqlgrey", RECORDED / "sqlgrey-sqlite.sql", "optmethod = optout"),
     Database("sqlgrey", RECORDED / "sqlgrey-postgresql.sql", "awl_age = 4"),
+    Database("sqlgrey", RECORDED / "sqlgrey-mysql.sql", "optmethod = optin"),
     *[Database("rspamd", RECORDED / "rspamd.rdb", "timeout = 1s;")] * 2,
 )
 

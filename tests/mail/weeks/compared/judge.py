@@ -156,7 +156,9 @@ def _differences(path: str, one: Any, other: Any) -> Iterator[tuple[str, Any, An
     """Yield the smallest parts that differ, but each verdict, error and row as a whole."""
     if one == other:
         return
-    if isinstance(one, dict) and isinstance(other, dict) and not {"reason", "error", "expires"} & {*one, *other}:
+    if path == "log":
+        yield "log, without the common entries", [*(Counter(one) - Counter(other))], [*(Counter(other) - Counter(one))]
+    elif isinstance(one, dict) and isinstance(other, dict) and not {"reason", "error", "expires"} & {*one, *other}:
         for key in {**one, **other}:
             yield from _differences(f"{path} {key}".strip(), one.get(key), other.get(key))
     elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):

@@ -91,7 +91,10 @@ class Sender:
         style = chance.choice(self.styles)
         address = _respelled(chance, style) if self.is_recorded else self._address(chance, style)
         helo = chance.choice(["", self.domain, "localhost"])
-        return Mail(client, name, address, chance.choice(self.recipients), helo=helo)
+        recipient = chance.choice(self.recipients)
+        if chance.random() < 0.3 and not self.is_recorded:
+            recipient = f"user{chance.randrange(20)}@site.example"
+        return Mail(client, name, address, recipient, helo=helo)
 
     def _address(self, chance: Random, style: str) -> str:
         return style.format(
@@ -113,11 +116,13 @@ def _some(chance: Random, weights: dict[str, float], most: int) -> list[str]:
 def draw_senders(chance: Random) -> list[Sender]:
     """Return senders of the kinds that the other weeks have, with more kinds of hosts, domains and addresses."""
     senders = []
-    for number, name in enumerate(NAMES[: chance.choice([4, 8, 12])]):
+    for number, name in enumerate(NAMES[: chance.choice([6, 12, 12])]):
         usual = draw_sender(chance, number, name)
         spf = chance.choice([usual.spf, usual.spf, usual.spf, "pass", "provider", "hosts", "macro"])
         hosts: list[tuple[str, str | None]] = list(usual.hosts)
-        match chance.randrange(16):
+        if spf in ("pass", "macro", "hosts") and chance.random() < 0.5:  # Only SPF shows that these hosts are one pool.
+            hosts = [(f"198.18.{10 * number + 5 * at}.7", chance.choice([hosts[0][1], "unknown"])) for at in (0, 1)]
+        match chance.randrange(14):
             case 0 | 1:
                 hosts = [(f"2001:DB8:{number + 16:x}:{at * 64:x}::25", host) for at, (_, host) in enumerate(hosts)]
             case 2:
@@ -128,7 +133,7 @@ def draw_senders(chance: Random) -> list[Sender]:
                 hosts = [(client, chance.choice([None, "", host.upper()])) for client, host in hosts]
             case 6:
                 hosts = [(client, f"ec2-{client.replace('.', '-')}.compute-1.amazonaws.com") for client, _ in hosts]
-            case 7:
+            case 7 | 8 if number % 2:
                 spf = chance.choice(LATE)
                 hosts = [(f"{SLOW_NETWORK}{end}", hosts[0][1]) for end in (7, LISTED_HOST, 200)]
         styles = _some(chance, STYLES, 2)
@@ -155,7 +160,7 @@ def recorded_senders(chance: Random, passed: Path) -> list[Sender]:
 def _respelled(chance: Random, address: str) -> str:
     """Return the address, or a spelling that is the same sender to some greylisters and another one to others."""
     local, at, domain = address.rpartition("@")
-    if not at or chance.random() < 0.4:
+    if not at or chance.random() < 0.5:
         return address
     spellings = (
         re.sub(r"\b[0-9]+\b", "815", local),

@@ -21,12 +21,12 @@ from tests.mail.weeks.compared.senders import FLAWS, Sender, draw_senders, recor
 from tests.mail.weeks.compared.site import CUT_NODE, LIST_WAYS, SINGLE_WAYS, Site, outcome_of
 from tests.mail.weeks.desk_site import DAY, HOUR
 
-STEPS = 45
+STEPS = 40
 SHORTEST_PAUSE = 7
 """Steps are at least this many seconds apart, by when a node has read all changes of its lists and allowed clients."""
 PAUSES = {
-    SHORTEST_PAUSE: 25,
-    40: 15,
+    SHORTEST_PAUSE: 30,
+    40: 25,
     200: 20,
     700: 10,
     1_600: 8,
@@ -54,6 +54,8 @@ class Week:
         self._senders = draw_senders(self._chance)
         self._sent: list[tuple[Sender, Mail]] = []
         self._deferred: list[tuple[Sender, Mail]] = []
+        self._expected: list[tuple[Sender, Mail]] = []
+        """This mail comes soon, because somebody has just done something about it."""
         self._transactions: list[tuple[int, Sender, Mail]] = []
         """The node, the sender and the mail of each check of the last step that had an instance."""
         self._instances = count(1)
@@ -69,11 +71,14 @@ class Week:
         chance = self._chance
         share = chance.choice([0, 0.05, 0.1, 0.25])
         settings = {name: chance.choice(values) for name, values in SETTINGS.items() if chance.random() < share}
-        settings.setdefault("auto_allow", chance.choice([1, 2, 5]))  # A week has too few mails to reach the default.
+        settings.setdefault("auto_allow", chance.choice([1, 2, 5, 5]))  # A week has too few mails to reach the default.
         settings.setdefault("on_unavailable", chance.choice(SETTINGS["on_unavailable"]))
-        if chance.random() < 0.2:
-            settings["dnsbl"] = SETTINGS["dnsbl"][0]
+        for name in ("dnsbl", "clients", "replicate", "network4"):  # These change most about a check.
+            if chance.random() < 0.12:
+                settings[name] = chance.choice(SETTINGS[name])
         self._take(partial(self._configure, settings))
+        if chance.random() < (0.8 if settings.get("recipients") == "opted-in" else 0.3):
+            self._take(self._fill_lists)
         planned: dict[int, Callable[[], None]] = {}
         for _ in range(chance.choice([0, 0, 1, 1, 1, 2])):
             planned[chance.choice([0, 0, 1, 10])] = partial(self._move_in, chance.choice(DATABASES))
@@ -88,7 +93,7 @@ class Week:
             self._send_to_several: 1,
             self._repeat_transaction: 2,
             self._send_invalid: 1.5,
-            self._write_out: 1.5,
+            self._write_out: 1.2,
             self._change_setting: 1.5 * changes,
             self._change_lists: chance.choice([0, 1, 4]),
             self._let_through: 0.5 * changes,
@@ -133,7 +138,10 @@ class Week:
         chance = self._chance
         while True:
             draw = chance.random()
-            if draw < 0.6 and (earlier := self._deferred[-12:] if draw < 0.4 else self._sent):
+            if self._expected and chance.random() < 0.25:
+                sender, mail = self._expected.pop()
+                self._deferred.append((sender, mail))  # A list may have no place for it.
+            elif draw < 0.5 and (earlier := self._deferred[-8:] if draw < 0.35 else self._sent):
                 sender, mail = chance.choice(earlier)
                 client, name = chance.choice(sender.hosts)
                 mail = Mail(client, name, mail.sender, mail.recipient, helo=mail.helo)
@@ -143,8 +151,6 @@ class Week:
             # Without a quorum, nothing shows when a node has finished with a late answer of DNS.
             if self._site.has_quorum(self._at) or not sender.is_slow:
                 break
-            if all(each.is_slow for each in self._senders):
-                self._senders += draw_senders(chance)[:1]
         self._sent.append((sender, mail))
         return sender, mail._replace(instance=f"i.{next(self._instances)}" if chance.random() < 0.5 else None)
 
@@ -218,7 +224,7 @@ class Week:
         with self._name_server([sender for sender, _ in sent]):
             said = [self._explain(greylist, mail) if chance.random() < 0.7 else None for _, mail in sent]
             for (sender, mail), explanation in list(zip(sent, said, strict=True)):
-                if explanation and _can_repeat(sender, explanation) and chance.random() < 0.25:
+                if explanation and _can_repeat(sender, mail, explanation) and chance.random() < 0.25:
                     # A command without a request id may overtake one that has one, so the two are not mixed.
                     instance = mail.instance and f"i.{next(self._instances)}"
                     # Without a quorum, the error for two equal ids depends on whether they have waited together.
@@ -303,14 +309,19 @@ class Week:
 
     def _is_foretold(self, mail: Mail, answer: Any) -> bool:
         """Return False if the check has had an argument that `explain` lacks, or the cluster has failed it."""
-        if mail.authenticated or mail.spf_pass or (mail.helo and _in_text(mail).sender in ("", "<>")):
+        if mail.authenticated or mail.spf_pass or _is_judged_by_helo(mail):
             return False
         return self._site.has_quorum(self._at) if isinstance(answer, str) else not answer.get("degraded")
 
     def _write_out(self) -> None:
-        """Have a local user write to a sender, who becomes a correspondent."""
+        """Have local users write to some senders, who become correspondents."""
         self._leave_cut_node()
-        _, mail = self._draw_mail()
+        for sender in self._chance.sample(self._senders, 3):
+            mail = sender.write(self._chance)
+            self._expected.append((sender, mail))
+            self._add_correspondent(mail)
+
+    def _add_correspondent(self, mail: Mail) -> None:
         correspondents = self._site.greylist_of(self._at).correspondents
         what = f"{mail.recipient!a} writes to {mail.sender!a}"
         if self._chance.random() < 0.5:
@@ -319,7 +330,6 @@ class Week:
             outgoing = Mail("192.0.2.1", "unknown", mail.recipient, mail.sender)
             self._note(f"{what} by Postfix", self._site.ask_policy(self._at, [outgoing], sasl_username="ann"))
             self._site.sync(self._at)
-        self._deferred.append(self._sent[-1])
 
     # --- The administrator
 
@@ -356,8 +366,8 @@ class Week:
         self._spread_settings()
         self._senders = [each for each in self._senders if not each.is_recorded]
         self._senders += recorded_senders(chance, database.passed)
-        self._sent = [each for each in self._sent if not each[0].is_recorded]
-        self._deferred = [each for each in self._deferred if not each[0].is_recorded]
+        for mails in (self._sent, self._deferred, self._expected):
+            mails[:] = [(sender, mail) for sender, mail in mails if not sender.is_recorded]
 
     def _change_lists(self) -> None:
         self._leave_cut_node()
@@ -368,17 +378,28 @@ class Week:
             self._note(f"remove {entry!a}", outcome_of(lambda: lists.remove(*entry)))
             return
         for _ in range(chance.randint(1, 3)):
-            entry = administration.draw_entry(chance, self._draw_mail()[1])
-            lifetime = chance.choice([None, None, 300, DAY])
-            add = partial(lists.add, *entry, lifetime=lifetime, replace=True)
-            self._note(f"add {entry!a} for {lifetime} s", outcome_of(add))
-            self._entries += [entry] * (lifetime is None)
-            self._deferred.append(self._sent[-1])
+            sender, mail = self._draw_mail()
+            self._add_entry(administration.draw_entry(chance, mail), chance.choice([None, None, 300, DAY]))
+            self._expected.append((sender, mail))
+
+    def _fill_lists(self) -> None:
+        self._add_entry(("opt-in", "recipient-domain", "site.example"), None)
+        for sender in self._chance.sample(self._senders, 3):
+            self._add_entry((self._chance.choice(["allow", "allow", "greylist"]), "sender-domain", sender.domain), None)
+
+    def _add_entry(self, entry: tuple[str, str, str], lifetime: int | None) -> None:
+        add = partial(self._site.greylist_of(self._at).lists.add, *entry, lifetime=lifetime, replace=True)
+        self._note(f"add {entry!a} for {lifetime} s", outcome_of(add))
+        if lifetime is None:
+            self._entries.append(entry)
 
     def _let_through(self) -> None:
-        """Have the help desk let the mail through that was deferred last."""
+        """Send a new mail, and have the help desk let it through if it waits."""
         self._leave_cut_node()
-        _, mail = self._deferred[-1] if self._deferred else self._draw_mail()
+        sender = self._chance.choice(self._senders)
+        mail = sender.write(self._chance)
+        self._check(sender, mail)
+        self._expected += [(sender, mail), (sender, sender.write(self._chance))]
         settings = self._site.greylist_of(self._at).settings()
         key = key_of(Triplet.of(settings, mail.client, mail.sender, mail.recipient).pack()).hex()
         self._note(f"let {mail!a} through", outcome_of(lambda: self._site.desk("let-through", self._at, key=key)))
@@ -432,9 +453,15 @@ def _as_policy_reads(mail: Mail) -> Mail:
     return mail._replace(sender=mail.sender.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace"))
 
 
-def _can_repeat(sender: Sender, said: dict[str, Any]) -> bool:
+def _can_repeat(sender: Sender, mail: Mail, said: dict[str, Any]) -> bool:
     """Return False if a repeat in the same list would race with a second command that the mail itself causes."""
-    return not sender.is_slow and said["rule"] != "inherited"
+    may_go_round = said["spf"] == "pass" or "forged" in said["text"] or _is_judged_by_helo(mail)
+    return not (may_go_round or sender.is_slow or said["rule"] == "inherited")
+
+
+def _is_judged_by_helo(mail: Mail) -> bool:
+    """Return True if SPF looks at the name in HELO, which `explain` does not take."""
+    return bool(mail.helo) and _in_text(mail).sender in ("", "<>")
 
 
 def _agrees(said: dict[str, Any], answer: Any) -> bool:
