@@ -17,8 +17,8 @@ import raftcluster
 from benchmarks.replay.delivery import Ask
 from benchmarks.replay.traffic import MailDay
 from raftcluster.assembly.service import Service
-from raftcluster.mail.greylist import allowed_clients
 from raftcluster.mail.greylist import limits as greylist_limits
+from raftcluster.mail.greylist.stages import allowed_clients
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.name_server import NameServer

@@ -234,8 +234,8 @@ AREAS = (
 PARTS = {
     "NodeSettings": "assembly.node.NodeSettings",
     "node.greylist.lists": "mail.greylist.lists.api.GreylistLists",
-    "node.greylist.records": "mail.greylist.records_api.Records",
-    "node.greylist.correspondents": "mail.greylist.correspondents.Correspondents",
+    "node.greylist.records": "mail.greylist.records.api.Records",
+    "node.greylist.correspondents": "mail.greylist.records.correspondents.Correspondents",
     "extension.NodeContext.local": "storage.local.LocalStore",
     "extension.GatedMachine.gate": "internal.feature_gate.FeatureGate",
     "node.members": "membership.api.Members",

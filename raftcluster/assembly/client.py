@@ -16,7 +16,8 @@ from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.mail.files import remote as files
 from raftcluster.mail.greylist import remote as greylist
-from raftcluster.mail.greylist import remote_lists, remote_records
+from raftcluster.mail.greylist.lists import remote as remote_lists
+from raftcluster.mail.greylist.records import remote as remote_records
 from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog import remote_reading
 from raftcluster.mail.maillog.remote_reading import LogCursor

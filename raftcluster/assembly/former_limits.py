@@ -74,7 +74,7 @@ _MOVED: Final = {
     "mail.greylist.lists.file_tables": "LIST_FILES LIST_FILE_PARTS LIST_UPLOAD_SECONDS",
     "mail.greylist.lists.index": "LIST_LOOKUPS",
     "mail.greylist.packing": "CHECK_PARTS",
-    "mail.greylist.postfix_log": "LOG_GAP_BYTES",
+    "mail.greylist.records.postfix_log": "LOG_GAP_BYTES",
     "mail.greylist.remote": "WORKER_CHECK_SECONDS",
     "mail.maillog.disk_reading": "DISK_READ_SECONDS",
     "mail.maillog.exporter": "MAILLOG_EXPORT_GROUP",

@@ -14,7 +14,7 @@ from raftcluster.codec import Value
 from raftcluster.config.rules import canonical, override
 from raftcluster.mail.greylist.lists.patterns import to_ascii, to_pattern
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.setting_texts import to_stored
+from raftcluster.mail.greylist.settings.texts import to_stored
 
 
 def has_value(client: Client, key: str, value: Value, node: str | None, *, is_local: bool) -> bool:

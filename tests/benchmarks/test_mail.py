@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import mail
-from raftcluster.mail.greylist.addresses import service_of
+from raftcluster.mail.greylist.envelope.addresses import service_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
 
 SEED = 1

@@ -19,10 +19,10 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from raftcluster.mail.greylist import allowed_clients
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
+from raftcluster.mail.greylist.stages import allowed_clients
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports

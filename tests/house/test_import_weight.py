@@ -79,7 +79,7 @@ NOT_IN_A_WORKER = [
     *RARE,
     *"cryptography lmdb pysyncobj".split(),
     *(f"raftcluster.{name}" for name in "consensus native node objects storage transport".split()),
-    *(f"raftcluster.mail.greylist.{name}" for name in "api decider exemptions lists machine.machine".split()),
+    *(f"raftcluster.mail.greylist.{name}" for name in "api decider exempt lists machine.machine".split()),
 ]
 
 

@@ -18,7 +18,7 @@ from raftcluster.leases.api import Leases
 from raftcluster.leases.holder import Lease
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.records_api import Records
+from raftcluster.mail.greylist.records.api import Records
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs

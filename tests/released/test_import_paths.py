@@ -93,3 +93,19 @@ def test_former_names_are_released_ones_and_hide_no_module() -> None:
     assert FORMER.keys() <= MODULES.keys() | packages, "a line that no released program needs"
     hidden = {*FORMER, *(former.rpartition(".")[0] for former in FORMER)} - {"raftcluster", "raftcluster.server"}
     assert hidden.isdisjoint(module_name(path) for path in sources(*LIBRARY)), "a module or package is still there"
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("correspondents", "Correspondents"),
+        ("explanation", "explain"),
+        ("record_file", "shown"),
+        ("records_api", "Records"),
+        ("remote_lists", "RemoteLists"),
+        ("remote_records", "RemoteRecords"),
+    ],
+)
+def test_a_module_of_the_greylist_is_imported_by_its_path_of_release_0_5(module: str, name: str) -> None:
+    package = "raftcluster.mail.greylist"
+    run(EVERY_WAY.format(module=f"{package}.{module}", names=[name], first=name, package=package, last=module))

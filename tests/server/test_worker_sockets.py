@@ -18,8 +18,8 @@ from raftcluster.calls import socket_pool
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.mail.greylist import allowed_clients
 from raftcluster.mail.greylist import worker as worker_greylist
+from raftcluster.mail.greylist.stages import allowed_clients
 from raftcluster.server.call_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually

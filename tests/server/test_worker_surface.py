@@ -9,9 +9,9 @@ from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.remote import RemoteConfig, RemoteLocal
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.records_api import Records
-from raftcluster.mail.greylist.remote_lists import RemoteLists
-from raftcluster.mail.greylist.remote_records import RemoteRecords
+from raftcluster.mail.greylist.lists.remote import RemoteLists
+from raftcluster.mail.greylist.records.api import Records
+from raftcluster.mail.greylist.records.remote import RemoteRecords
 from raftcluster.mail.greylist.worker import WorkerGreylist
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.remote import RemoteQuarantine

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from raftcluster.mail.greylist.idn import spellings_of
+from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.machine.record import FRESH
 from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection

@@ -7,14 +7,14 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
-from raftcluster.mail.greylist.addresses import plain_address
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.envelope.addresses import plain_address
 from raftcluster.mail.greylist.lists.helped import helped_comment, helped_networks
 from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, triplet_of
-from raftcluster.mail.greylist.wait_states import count_deferrals
+from raftcluster.mail.greylist.records.wait_states import count_deferrals
 from raftcluster.mail.text import printable
 
 DESK_ALLOW_SECONDS: Final = 86_400

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final, TypedDict
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.addresses import plain_address
+from raftcluster.mail.greylist.envelope.addresses import plain_address
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, normal_recipient, normal_sender
 from raftcluster.mail.greylist.verdict import Verdict

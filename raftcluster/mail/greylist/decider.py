@@ -30,10 +30,9 @@ from raftcluster.internal import limits
 from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import BatchCompletion, Consistency, Errors, Host, Outage, submit_many
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.allowed_clients import AllowedClients
 from raftcluster.mail.greylist.brief_reads import BriefReads
-from raftcluster.mail.greylist.inherited_records import INHERITED, InheritedRecords
-from raftcluster.mail.greylist.local_decisions import LocalDecisions
+from raftcluster.mail.greylist.inherited.records import INHERITED, InheritedRecords
+from raftcluster.mail.greylist.local.decisions import LocalDecisions
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import ACCESS_LINE, CLIENT, FLAGS_AT, KEY_AT, RESULT, CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import NAME, read_former_widths, read_settings
@@ -41,6 +40,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.stages.allowed_clients import AllowedClients
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 
 LOCAL_DECISION_SECONDS: Final = 0.400

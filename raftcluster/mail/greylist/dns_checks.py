@@ -29,13 +29,13 @@ from typing import Final, Protocol
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits as core_limits
 from raftcluster.mail.greylist import limits
-from raftcluster.mail.greylist.client_names import is_access_line, is_rented_host
 from raftcluster.mail.greylist.decider import OnVerdict, seconds_until
 from raftcluster.mail.greylist.dns.facts import ClientAddress, ConditionalExemption, DnsFacts, DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_address, packed_address
 from raftcluster.mail.greylist.dns.service import Lookups
-from raftcluster.mail.greylist.exemptions import SPF, UNSUSPICIOUS, is_provider_record, suspicion
-from raftcluster.mail.greylist.idn import to_ascii_domain
+from raftcluster.mail.greylist.envelope.client_names import is_access_line, is_rented_host
+from raftcluster.mail.greylist.envelope.idn import to_ascii_domain
+from raftcluster.mail.greylist.exempt.built_in import SPF, UNSUSPICIOUS, is_provider_record, suspicion
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision

@@ -13,18 +13,20 @@ from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, P
 from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import Rewindable
 from raftcluster.machine import StateMachine, Tables
-from raftcluster.mail.greylist import audit, remote, remote_lists, remote_records
+from raftcluster.mail.greylist import audit, remote
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
-from raftcluster.mail.greylist.first_settings import FirstSettings
-from raftcluster.mail.greylist.idle_expiry import IdleExpiry
+from raftcluster.mail.greylist.exempt.member_addresses import MemberAddressWatcher
+from raftcluster.mail.greylist.lists import remote as remote_lists
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
-from raftcluster.mail.greylist.member_addresses import MemberAddressWatcher
+from raftcluster.mail.greylist.records import remote as remote_records
+from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
+from raftcluster.mail.greylist.records.rewind import rewind_greylist
 from raftcluster.mail.greylist.reply import to_format
-from raftcluster.mail.greylist.rewind import rewind_greylist
+from raftcluster.mail.greylist.settings.first_settings import FirstSettings
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 from raftcluster.status import ClusterOverview
 

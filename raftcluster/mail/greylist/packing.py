@@ -11,10 +11,10 @@ from struct import unpack
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.addresses import RecipientForms, plain_sender, recipient_forms, service_of
-from raftcluster.mail.greylist.client_names import depends_on_address, must_wait_longer, pool_of
 from raftcluster.mail.greylist.dns.nameservers import packed_address
-from raftcluster.mail.greylist.exemptions import PROVIDER_NAMES, ROLES
+from raftcluster.mail.greylist.envelope.addresses import RecipientForms, plain_sender, recipient_forms, service_of
+from raftcluster.mail.greylist.envelope.client_names import depends_on_address, must_wait_longer, pool_of
+from raftcluster.mail.greylist.exempt.built_in import PROVIDER_NAMES, ROLES
 from raftcluster.mail.greylist.lists.index import BLOCK_SHIFT, ListIndex
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import Mail

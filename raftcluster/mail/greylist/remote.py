@@ -19,7 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.greylist.dns.blocklists import without_keys
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.postfix_log import read_outgoing
+from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.signatures import CorrespondentsSignatures, GreylistSignatures
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.results import (
@@ -31,8 +31,8 @@ from raftcluster.mail.results import (
 )
 
 if TYPE_CHECKING:
-    from raftcluster.mail.greylist.remote_lists import RemoteLists
-    from raftcluster.mail.greylist.remote_records import RemoteRecords
+    from raftcluster.mail.greylist.lists.remote import RemoteLists
+    from raftcluster.mail.greylist.records.remote import RemoteRecords
 
 WORKER_CHECK_SECONDS: Final = 60.0
 """This is the longest deadline that a worker may give a check."""
@@ -148,7 +148,7 @@ class RemoteGreylist(ApiPart):
     @property
     def lists(self) -> RemoteLists:
         """The lists, which name the mail that is never or always greylisted. See `GreylistLists`."""
-        from raftcluster.mail.greylist import remote_lists
+        from raftcluster.mail.greylist.lists import remote as remote_lists
 
         self._client.know(remote_lists.CALLS)
         return remote_lists.RemoteLists(self._client)
@@ -156,7 +156,7 @@ class RemoteGreylist(ApiPart):
     @property
     def records(self) -> RemoteRecords:
         """The stored triplets, which can be listed, forgotten, exported and imported. See `Records`."""
-        from raftcluster.mail.greylist import remote_records
+        from raftcluster.mail.greylist.records import remote as remote_records
 
         self._client.know(remote_records.CALLS)
         return remote_records.RemoteRecords(self._client)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftcluster.mail.greylist.idn import to_ascii_address
+from raftcluster.mail.greylist.envelope.idn import to_ascii_address
 
 _DOMAIN: Final = re.compile(rb"@([a-z0-9._-]{1,253}?)\.?\Z")
 

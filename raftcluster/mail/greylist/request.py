@@ -6,9 +6,9 @@ from collections.abc import Callable
 from copy import copy
 from typing import Final
 
-from raftcluster.mail.greylist.addresses import plain_sender, recipient_forms, service_of, simple_sender
-from raftcluster.mail.greylist.client_names import must_wait_longer, pool_of
 from raftcluster.mail.greylist.dns.facts import ConditionalExemption
+from raftcluster.mail.greylist.envelope.addresses import plain_sender, recipient_forms, service_of, simple_sender
+from raftcluster.mail.greylist.envelope.client_names import must_wait_longer, pool_of
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
 from raftcluster.mail.greylist.machine.check import (
     ACCESS_LINE,

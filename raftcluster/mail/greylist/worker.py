@@ -24,7 +24,9 @@ from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, R
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.mail.greylist.answer_sheet import (
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
+from raftcluster.mail.greylist.stages.answer_sheet import (
     AnswerSheet,
     OnAnswers,
     answer_one,
@@ -33,8 +35,6 @@ from raftcluster.mail.greylist.answer_sheet import (
     check_valid,
     to_mails,
 )
-from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 

@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.addresses import plain_address
-from raftcluster.mail.greylist.client_names import pool_of
-from raftcluster.mail.greylist.idn import to_ascii_address
+from raftcluster.mail.greylist.envelope.addresses import plain_address
+from raftcluster.mail.greylist.envelope.client_names import pool_of
+from raftcluster.mail.greylist.envelope.idn import to_ascii_address
 from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient, normal_sender
 from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 

@@ -11,7 +11,7 @@ from importlib import import_module
 
 import raftcluster
 from raftcluster.cli.main import main as command
-from raftcluster.mail.greylist.client_names import load_suffixes
+from raftcluster.mail.greylist.envelope.client_names import load_suffixes
 from raftcluster.node.alarms import sampler
 from tests.chaos.stories.hosts import INTERPRETER, enter
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.client_names import pool_of
+from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict

@@ -22,9 +22,9 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.desk import desk
 from raftcluster.mail.desk import waiting as waiting_mail
 from raftcluster.mail.desk.address_search import AddressSearch
-from raftcluster.mail.greylist import records_api
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
+from raftcluster.mail.greylist.records import api as records_api
 from raftcluster.mail.quarantine.envelope import Envelope
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports

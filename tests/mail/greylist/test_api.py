@@ -212,7 +212,7 @@ def test_a_caller_does_not_wait_for_a_node_that_hangs(
 ) -> None:
     greylist.configure({"on_unavailable": "defer"})
     monkeypatch.setattr(host, "submit", lambda *_, **__: None)
-    monkeypatch.setattr("raftcluster.mail.greylist.overdue.GRACE_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
     verdict = ask(greylist, how, **MAIL, deadline=0.01)
     assert (verdict.action, verdict.reason, verdict.degraded) == ("defer", OutcomeUnknown("").code, True)
 

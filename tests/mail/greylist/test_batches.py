@@ -191,7 +191,7 @@ def test_what_the_node_decided_alone_counts_in_the_next_batch(host: BatchHost) -
 def test_a_node_that_hangs_leaves_no_mail_without_a_verdict(
     host: BatchHost, greylist: Greylist, check: Callable[..., list[Verdict]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcluster.mail.greylist.overdue.GRACE_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
     host.hangs = True
     verdicts = check(greylist, [mail("a"), mail("b", authenticated=True)], deadline=0.01)
     assert reasons(verdicts) == ["outcome-unknown", "authenticated"] and verdicts[0].degraded

@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import Unavailable
-from raftcluster.mail.greylist import allowed_clients
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import clients
@@ -25,6 +24,7 @@ from raftcluster.mail.greylist.machine.clients import (
 from raftcluster.mail.greylist.machine.expiry import EXPIRY
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.stages import allowed_clients
 from tests.support.local_host import LocalHost
 
 DELAY, _, LIFE = Settings().waits()

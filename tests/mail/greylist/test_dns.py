@@ -24,7 +24,6 @@ import spftrace.evaluator
 
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.mail.greylist import exemptions
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.decider import Decider
@@ -37,6 +36,7 @@ from raftcluster.mail.greylist.dns.facts import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
 from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.dns.service import Lookups
+from raftcluster.mail.greylist.exempt import built_in as exemptions
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine

@@ -5,8 +5,9 @@ import threading
 import pytest
 
 from raftcluster import Mail, testing
-from raftcluster.mail.greylist import idle_expiry, records_api, sweep_rounds
 from raftcluster.mail.greylist.machine import tombstones
+from raftcluster.mail.greylist.records import api as records_api
+from raftcluster.mail.greylist.records import idle_expiry, sweep_rounds
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 

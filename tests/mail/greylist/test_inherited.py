@@ -13,7 +13,7 @@ import pytest
 import raftcluster
 from raftcluster.errors import Unavailable
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.inherited_records import INHERITED_LOOK_UPS
+from raftcluster.mail.greylist.inherited.records import INHERITED_LOOK_UPS
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine

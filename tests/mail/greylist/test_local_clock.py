@@ -16,9 +16,10 @@ from hypothesis import strategies as st
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import Outage
-from raftcluster.mail.greylist import local_clock, local_decisions
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.local import clock as local_clock
+from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.helpers import eventually

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Removed, StorageFailed, StorageFull, Unavailable
-from raftcluster.mail.greylist import local_decisions
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.settings import Settings
@@ -97,7 +97,7 @@ def test_a_check_is_answered_while_the_disk_hangs(
     node.greylist.configure(settings)
     node.host.failure = CUT
     thawed = threading.Event()
-    monkeypatch.setattr("raftcluster.mail.greylist.overdue.GRACE_SECONDS", 0.01)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.01)
     monkeypatch.setattr(node.rows, "write", lambda rows: thawed.wait(30))
     try:
         assert told(node.check(deadline=0.05)) == (action, "outcome-unknown", True)
@@ -198,7 +198,7 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
     monkeypatch.setattr(node.host, "submit", late)
     eventually(lambda: len(held) == 1)
     node.host.now += 1000
-    monkeypatch.setattr("raftcluster.mail.greylist.overdue.GRACE_SECONDS", 60.0)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 60.0)
     assert node.check(deadline=0.05).reason == "early"
     node.host.failure = None
     monkeypatch.setattr(node.host, "submit", submit)

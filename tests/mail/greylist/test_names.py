@@ -10,11 +10,11 @@ from io import BytesIO
 
 import pytest
 
-from raftcluster.mail.greylist import postfix_log
-from raftcluster.mail.greylist.addresses import mailbox_of, plain_address, service_of, simple_sender
-from raftcluster.mail.greylist.client_names import is_generic_name, must_wait_longer, pool_of
+from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, service_of, simple_sender
+from raftcluster.mail.greylist.envelope.client_names import is_generic_name, must_wait_longer, pool_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
-from raftcluster.mail.greylist.postfix_log import read_outgoing
+from raftcluster.mail.greylist.records import postfix_log
+from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 
 SEED = 1
 CLIENT = "198.51.100.31"

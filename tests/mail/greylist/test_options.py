@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import pytest
 
-from raftcluster.mail.greylist import allowed_clients
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record_count
+from raftcluster.mail.greylist.stages import allowed_clients
 from tests.support.local_host import LocalHost, MemoryRows
 
 SECOND: Final = 1

@@ -17,7 +17,6 @@ from raftcluster import codec
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.request_ids import once, request_id
-from raftcluster.mail.greylist import record_file, records_api, sweep_rounds
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.lists.rules import without_extension
@@ -31,6 +30,8 @@ from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.selection import TRIPLET, Selection
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN
+from raftcluster.mail.greylist.records import api as records_api
+from raftcluster.mail.greylist.records import record_file, sweep_rounds
 from tests.support.local_host import LocalHost
 
 DELAY, WINDOW, LIFE = Settings().waits()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcluster.internal.arguments import to_text
-from raftcluster.mail.greylist.idn import to_ascii_address, to_ascii_domain
+from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain
 
 TEXT = "# Bücher für 5 €\n\nexample.org\n"
 

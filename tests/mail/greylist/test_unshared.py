@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, Unavailable
-from raftcluster.mail.greylist import local_decisions
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.clients import ALLOWED, ClientRecord, client_key
 from raftcluster.mail.greylist.machine.clients import CLIENTS as CLIENT_ROWS
 from raftcluster.mail.greylist.machine.expiry import EXPIRY, RECORDS

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from raftcluster import Mail, NodeHealth
-from raftcluster.mail.greylist import overdue
+from raftcluster.mail.greylist.stages import overdue
 from raftcluster.mail.policy.admission import LEAST_CHECKS, CheckAdmission
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster

@@ -12,7 +12,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers.spool import Spool
-from raftcluster.mail.greylist.key_schemes import KeyScheme
+from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 
 MOVE_IN_SKIPPED: Final = 10_000
 """This many wrong rows are named. Further ones are only counted."""

@@ -23,12 +23,12 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows
-from raftcluster.mail.greylist.key_schemes import from_setting, to_setting
+from raftcluster.mail.greylist.inherited.key_schemes import from_setting, to_setting
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
 from raftcluster.mail.greylist.machine.settings import NAMES, Settings
-from raftcluster.mail.greylist.record_file import BATCH_ROWS, put_all
+from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
 _PAUSE_FACTOR: Final = 1.5

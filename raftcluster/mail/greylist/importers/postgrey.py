@@ -17,7 +17,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers import berkeley_db, postgrey_options
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory
 from raftcluster.mail.greylist.importers.sources import opened, text_blocks, text_lines
-from raftcluster.mail.greylist.key_schemes import KeyScheme, inherited_key
+from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme, inherited_key
 
 _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.+)")
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")

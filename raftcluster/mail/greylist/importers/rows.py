@@ -12,7 +12,7 @@ from typing import Final
 
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory, TripletHistory
 from raftcluster.mail.greylist.importers.spool import Spool
-from raftcluster.mail.greylist.key_schemes import KeyScheme
+from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 from raftcluster.mail.greylist.machine import clients
 from raftcluster.mail.greylist.machine.clients import PASSES_MAX, ClientRecord, client_key
 from raftcluster.mail.greylist.machine.record import Record, join, node_label

@@ -15,7 +15,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers import redis_db
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import head_of, opened, read_options
-from raftcluster.mail.greylist.key_schemes import KeyScheme, inherited_key
+from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme, inherited_key
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR, MINUTE
 
 ETC: Final = Path("/etc/rspamd")

@@ -22,7 +22,7 @@ from raftcluster.mail.greylist.importers.inventory import (
     to_time,
 )
 from raftcluster.mail.greylist.importers.sources import head_of, opened, read_options, text_blocks
-from raftcluster.mail.greylist.key_schemes import SQLGREY_NONE, KeyScheme, inherited_key
+from raftcluster.mail.greylist.inherited.key_schemes import SQLGREY_NONE, KeyScheme, inherited_key
 from raftcluster.mail.greylist.machine.rules import network_of
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR, MINUTE
 

@@ -24,7 +24,7 @@ from raftcluster.mail.greylist.importers.inventory import (
 )
 from raftcluster.mail.greylist.importers.sources import opened, text_lines
 from raftcluster.mail.greylist.machine.rules import network_of
-from raftcluster.mail.greylist.record_file import MAGIC
+from raftcluster.mail.greylist.records.record_file import MAGIC
 
 _TITLES: Final = {
     "client": "client clientaddress clientip ip ipaddress ipnet relayip address network src host",

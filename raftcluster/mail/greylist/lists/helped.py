@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from raftcluster.mail.greylist.addresses import plain_address, service_of
-from raftcluster.mail.greylist.exemptions import suspicion
+from raftcluster.mail.greylist.envelope.addresses import plain_address, service_of
+from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, ListEntry
 from raftcluster.mail.greylist.machine.rules import network_of, to_bytes
 

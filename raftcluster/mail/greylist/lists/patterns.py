@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.idn import to_ascii_address, to_ascii_domain
+from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet, find_problem
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftcluster.internal.arguments import invalid
-from raftcluster.mail.greylist.idn import spellings_of
+from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 
 _SRS: Final = re.compile(r"(?:srs0|srs1[=+-][^=]+=[^=]+=)[=+-][^=]+=[^=]+=([^=]+)=(.+)@[^@]*", re.IGNORECASE)

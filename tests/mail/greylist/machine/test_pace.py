@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from raftcluster.consensus.cluster_time import IDLE_STAMP_MS
 from raftcluster.internal.feature_gate import OPEN
 from raftcluster.internal.machine_parts import STATE
-from raftcluster.mail.greylist.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.machine import expiry, pace, tombstones
 from raftcluster.mail.greylist.machine.record import RECORDS
-from raftcluster.mail.greylist.rewind import rewind_greylist
+from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
+from raftcluster.mail.greylist.records.rewind import rewind_greylist
 from tests.mail.greylist.machine.test_machine import DAY, HOUR, WINDOW, Cluster, change, check, key
 
 

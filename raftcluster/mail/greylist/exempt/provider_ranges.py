@@ -12,7 +12,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.mail.greylist.dns.service import Lookups
-from raftcluster.mail.greylist.exemptions import PROVIDER_DOMAINS
+from raftcluster.mail.greylist.exempt.built_in import PROVIDER_DOMAINS
 from raftcluster.mail.greylist.lists import file_import
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.rules import ALLOW, CLIENT, list_of, normal_pattern

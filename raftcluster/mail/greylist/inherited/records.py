@@ -19,7 +19,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal import forks
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.key_schemes import from_setting
+from raftcluster.mail.greylist.inherited.key_schemes import from_setting
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings
 from raftcluster.mail.greylist.machine.record import Record, node_label

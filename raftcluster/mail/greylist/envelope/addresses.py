@@ -13,7 +13,7 @@ import re
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from raftcluster.mail.greylist.idn import to_ascii_address
+from raftcluster.mail.greylist.envelope.idn import to_ascii_address
 from raftcluster.mail.greylist.limits import ADDRESS_BYTES
 from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender, to_bytes
 

@@ -11,8 +11,8 @@ from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.record_file import Format, exported, loaded
-from raftcluster.mail.greylist.records_api import Records
+from raftcluster.mail.greylist.records.api import Records
+from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
 from raftcluster.mail.results import (
     ForgottenDict,
     RecordPageDict,

@@ -19,7 +19,7 @@ from struct import Struct, error
 from typing import Final, NamedTuple
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.mail.greylist.local_records import Correction, Rows
+from raftcluster.mail.greylist.local.records import Correction, Rows
 
 TOLERANCE_MS: Final = 5_000
 """A guess that was off by no more than this needs no correction, which would have to read all of the node's records."""

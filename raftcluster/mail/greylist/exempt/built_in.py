@@ -9,7 +9,7 @@ import tomllib
 from importlib.resources import files
 from typing import Final
 
-from raftcluster.mail.greylist.client_names import is_generic_name
+from raftcluster.mail.greylist.envelope.client_names import is_generic_name
 from raftcluster.mail.greylist.machine.settings import Settings
 
 ROLE: Final = "role"
@@ -28,7 +28,7 @@ EXPLANATIONS: Final = {
 NO_NAME: Final = "the client has no verified name"
 GENERIC_NAME: Final = "the client has a generic name, as of an access line or a rented host"
 
-TEXT: Final = files("raftcluster.mail.greylist").joinpath("exemptions.toml").read_text("utf-8")
+TEXT: Final = files("raftcluster.mail.greylist.exempt").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)
 ROLES: Final = tuple(f"{each}@".encode() for each in _FILE["roles"]["local_parts"])
 """A recipient that begins with one of these is a role address."""

@@ -22,7 +22,7 @@ from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.dns_checks import DnsChecks, spf_pool, spf_sender
-from raftcluster.mail.greylist.exemptions import suspicion
+from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.index import ALLOWED
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
@@ -32,9 +32,9 @@ from raftcluster.mail.greylist.machine.machine import NAME, read_record
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, key_of, pack_triplet
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.records.wait_states import ends_with_deferral, with_ended_wait
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
-from raftcluster.mail.greylist.wait_states import ends_with_deferral, with_ended_wait
 
 MAX_PASSES: Final = 10_000
 """This many passes may wait for their turn. Beyond that, the oldest are dropped."""

@@ -6,16 +6,16 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.exemptions import EXPLANATIONS
-from raftcluster.mail.greylist.inherited_records import INHERITED, inherited_keys, read_inherited
+from raftcluster.mail.greylist.exempt.built_in import EXPLANATIONS
+from raftcluster.mail.greylist.inherited.records import INHERITED, inherited_keys, read_inherited
 from raftcluster.mail.greylist.lists.index import ALLOWED, NOT_OPTED_IN, OPTED_OUT
-from raftcluster.mail.greylist.local_records import Own, living_client, living_record, living_related
+from raftcluster.mail.greylist.local.records import Own, living_client, living_record, living_related
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
 from raftcluster.mail.greylist.machine.record import node_text
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, decide
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
+from raftcluster.mail.greylist.records.wait_states import ENDED
 from raftcluster.mail.greylist.request import CheckRequest
-from raftcluster.mail.greylist.wait_states import ENDED
 
 _EXEMPTIONS: Final = {
     **EXPLANATIONS,

@@ -17,8 +17,8 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.decider import Decider
+from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import (
@@ -30,7 +30,7 @@ from raftcluster.mail.greylist.machine.rules import (
     pack_triplet,
     to_bytes,
 )
-from raftcluster.mail.greylist.postfix_log import read_outgoing
+from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.signatures import Outgoing
 
 log = logging.getLogger("raftcluster.greylist")

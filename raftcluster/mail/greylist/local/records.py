@@ -1,4 +1,4 @@
-"""The node's own tables for `local_decisions`, and their join with what the node has applied of the cluster's.
+"""The node's own tables for `decisions`, and their join with what the node has applied of the cluster's.
 
     greylist/ + triplet key          -> `LocalRecord`
     greylist-clients/ + client key   -> `ClientRecord`; its `sequence` is the time since which the node counts by itself
@@ -44,7 +44,7 @@ class Rows(Protocol):
 
 
 class Correction(NamedTuple):
-    """Turns the times that this node has guessed into cluster time. See `local_clock`."""
+    """Turns the times that this node has guessed into cluster time. See `clock`."""
 
     since: int
     """The times from this one on were guessed."""
@@ -141,7 +141,7 @@ R = TypeVar("R", bound=_Row)
 class LocalTable(Generic[R]):
     """One of the node's own tables. Every method may raise the errors of the node's store.
 
-    It belongs to the thread of `local_decisions`. Other threads may call `len`, `may_have` and `find`.
+    It belongs to the thread of `decisions`. Other threads may call `len`, `may_have` and `find`.
     """
 
     def __init__(self, rows: Rows, prefix: bytes, decode: Callable[[bytes, bytes], R]) -> None:

@@ -10,8 +10,8 @@ from typing import Final
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.waiting.flags import Doorbell
-from raftcluster.mail.greylist.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
 
 GRACE_SECONDS: Final = 1.0

@@ -3,7 +3,7 @@
 It makes them while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
 
 The rules are the same as in the cluster. A triplet's record is the node's own, joined with the cluster's as far as the
-node has applied it (`local_records`). The time is that of `local_clock`, which also runs at a node that was started
+node has applied it (`records`). The time is that of `clock`, which also runs at a node that was started
 without a quorum. A decision is returned once it is on this node's disk; up to `GROUP` of them share a write. A
 repetition in the same SMTP transaction gets the same answer.
 
@@ -35,8 +35,8 @@ from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.local_clock import ClockReading, LocalClock
-from raftcluster.mail.greylist.local_records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows
+from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
+from raftcluster.mail.greylist.local.records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.aliases import ALIAS, CORRESPONDENT, SENDER, STORED, earned, standing_of
 from raftcluster.mail.greylist.machine.check import CheckOutcome

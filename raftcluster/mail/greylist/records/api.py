@@ -20,8 +20,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.request_ids import draws_one_id, outside_once
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist import record_file
-from raftcluster.mail.greylist.idn import spellings_of
+from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.expiry import RECORDS
 from raftcluster.mail.greylist.machine.features import FEATURES
@@ -30,8 +29,9 @@ from raftcluster.mail.greylist.machine.record import HEAD, NODE
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.selection import KINDS, TRIPLET, Selection
 from raftcluster.mail.greylist.machine.tombstones import read_tombstone
-from raftcluster.mail.greylist.record_file import Format, exported, loaded
-from raftcluster.mail.greylist.sweep_rounds import plan_round
+from raftcluster.mail.greylist.records import record_file
+from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
+from raftcluster.mail.greylist.records.sweep_rounds import plan_round
 
 LOOK_ROWS: Final = 250
 """One read matches this many rows against a selection, which holds up checks for about a millisecond."""
@@ -259,7 +259,7 @@ class Records:
         """Export all records that have not expired, as the lines of a file that `load` reads.
 
         The records are read page by page while the caller iterates, so an export is no snapshot of one moment. For the
-        formats, see `mail.greylist.record_file`.
+        formats, see `mail.greylist.records.record_file`.
 
         Args:
             form: The format of the file, `jsonl` or `csv`.
