@@ -53,27 +53,26 @@ _MOVED: Final = {
     "mail.files.content": "FILE_PACKED_BYTES",
     "mail.files.limits": "FILE_BYTES FILES FILES_WAIT_SECONDS POSTMAP_SECONDS",
     "mail.greylist.activity": "ACTIVITY_SECONDS ACTIVITY_DEFERRALS ACTIVITY_PASSES ACTIVITY_WAIT_SECONDS",
-    "mail.greylist.decider": "LOCAL_DECISION_SECONDS",
+    "mail.greylist.stages.stage3_decide": "LOCAL_DECISION_SECONDS",
     "mail.greylist.dns.probes": "DNS_PROBES DNS_PROBE_SECONDS",
     "mail.greylist.dns.resolver": "DNS_NEXT_SERVER_SECONDS DNS_QUERY_SECONDS DNS_CACHE_BYTES",
     "mail.greylist.dns.service": "DNS_SILENT_WAIT_SECONDS DNS_LOOKUPS SPF_COMPILED_BYTES",
     "mail.greylist.dns.spf": "SPF_NETWORKS SPF_TERMS SPF_MACROS SPF_CLIENT_NAMES",
     "mail.greylist.dns.wire": "DNS_ANSWER_RECORDS DNS_ANSWER_PARTS DNS_CACHE_SECONDS",
-    "mail.greylist.dns_checks": "SPF_REPEATED",
+    "mail.greylist.dns.checks": "SPF_REPEATED",
     "mail.greylist.importers.inventory": "MOVE_IN_SKIPPED",
     "mail.greylist.importers.sources": (
         "MOVE_IN_BYTES MOVE_IN_LINES MOVE_IN_LINE_BYTES MOVE_IN_OPTIONS_BYTES MOVE_IN_TOOL_SECONDS"
     ),
     "mail.greylist.limits": (
         "ADDRESS_BYTES DNS_WAIT_SECONDS DNSBL_TEST_SECONDS DNS_ABSENT_SECONDS SPF_SECONDS SPF_QUESTIONS "
-        "SPF_TERM_BYTES LIST_FILES_ENTRIES LIST_FILES_BYTES LIST_EXPRESSIONS"
+        "SPF_TERM_BYTES LIST_FILES_ENTRIES LIST_FILES_BYTES LIST_EXPRESSIONS CHECK_PARTS"
     ),
     "mail.greylist.lists.api": "LIST_STEP_SECONDS",
     "mail.greylist.lists.expressions": "LIST_EXPRESSION_STEPS",
     "mail.greylist.lists.file_import": "LIST_FILE_LINES LIST_PART_BYTES",
     "mail.greylist.lists.file_tables": "LIST_FILES LIST_FILE_PARTS LIST_UPLOAD_SECONDS",
     "mail.greylist.lists.index": "LIST_LOOKUPS",
-    "mail.greylist.packing": "CHECK_PARTS",
     "mail.greylist.records.postfix_log": "LOG_GAP_BYTES",
     "mail.greylist.remote": "WORKER_CHECK_SECONDS",
     "mail.maillog.disk_reading": "DISK_READ_SECONDS",

@@ -61,7 +61,8 @@ cdef inline void write_number(uint8_t* data, int size, uint64_t number) noexcept
 
 include "storage/bloom.pxi"
 include "storage/rows.pxi"
-include "raftcluster/mail/greylist/packing.pxi"
+include "raftcluster/mail/greylist/stages/stage1_screen.pxi"
+include "raftcluster/mail/greylist/stages/stage2_pack.pxi"
 include "raftcluster/mail/policy/batch_io.pxi"
 include "raftcluster/mail/policy/protocol.pxi"
 include "raftcluster/mail/greylist/machine/batch.pxi"

@@ -13,7 +13,7 @@ from raftcluster.cli.cluster import _show_status
 from raftcluster.consensus import snapshots
 from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica
-from raftcluster.mail.greylist.decider import LEAST_SECONDS
+from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS
 from tests.support.clusters import Cluster
 from tests.support.digests import digest
 from tests.support.helpers import eventually
@@ -116,8 +116,8 @@ def test_a_slow_copy_is_shown_and_waited_for_by_no_check_and_an_alarm_says_when_
             _show_status(node.status())
             assert re.search(f"{line}.* MB, .* left", capsys.readouterr().out)
 
-        decider = receiver.greylist._decider
-        eventually(lambda: decider._cluster_seconds(decider.refresh_settings(), 2.0) == LEAST_SECONDS)
+        greylist = receiver.greylist
+        eventually(lambda: greylist._decider._cluster_seconds(greylist._settings.refresh(), 2.0) == LEAST_SECONDS)
 
         write(cluster, 30, "x" * 10_000)
         assert receiver.name in eventually(lambda: sender.status()["alarms"].get("copy-outrun"))

@@ -158,7 +158,9 @@ def take(unreleased: set[str], *, all_texts: bool) -> tuple[Inventory, Branches]
 
     `all_texts` includes the rejections that a log reaches, which an earlier release may have had no log for.
     """
-    modules = {str(module.__file__): module for name, module in sys.modules.copy().items() if name.startswith(MODULES)}
+    loaded = [module for name, module in sys.modules.copy().items() if name.startswith(MODULES)]
+    # The stand-in for a module's former name has no file.
+    modules = {str(module.__file__): module for module in loaded if "__file__" in vars(module)}
     for module in modules.values():
         for cached in vars(module).values():
             if hasattr(cached, "cache_clear"):

@@ -30,3 +30,5 @@ LIST_FILES_BYTES: Final = 32 * MIB
 those that are being uploaded."""
 LIST_EXPRESSIONS: Final = 1_000
 """A list file may have this many regular expressions. Every 50 of them cost one pass over a name."""
+CHECK_PARTS: Final = 32_768
+"""The C extension remembers what it has learnt about this many clients, and as many names, domains and recipients."""

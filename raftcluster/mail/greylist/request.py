@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import copy
-from typing import Final
+from typing import Final, NamedTuple
 
-from raftcluster.mail.greylist.dns.facts import ConditionalExemption
 from raftcluster.mail.greylist.envelope.addresses import plain_sender, recipient_forms, service_of, simple_sender
 from raftcluster.mail.greylist.envelope.client_names import must_wait_longer, pool_of
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
@@ -34,12 +32,34 @@ SPF_POOL: Final = b"spf:"
 """A pool from SPF has this prefix in an alias, which keeps it apart from a pool that comes from a host name."""
 
 
-class CheckRequest:
-    """A check as it is submitted. Raises `Rejected` without a recipient, or for a client that is no IP address.
+class Findings(NamedTuple):
+    """What this node has found out about a mail, beyond what the mail itself says. The extension reads it by index."""
 
-    With an SMTP instance the request id is derived from node, instance and recipient, so that a repetition is the same
-    operation. An operation that was answered with newer settings is followed by another one, whose id is derived from
-    its own. So a repetition takes the same steps to the same verdict.
+    pool: str = ""
+    """This is the domain whose SPF record has the client. All hosts of that domain may retry the mail."""
+    must_wait: bool = False
+    """True if the triplet has to wait even if its client is allowed, or its sender known."""
+    request_id: bytes | None = None
+    """A mail that goes round again may have this request id in place of the one that follows from the mail."""
+    is_repetition: bool = False
+    """True if the mail has had a verdict, and is checked a second time because DNS has answered."""
+    is_vouched: bool = False
+    """True if SPF exempts the mail of a repetition, so that its triplet passes."""
+    is_authentic: bool = False
+    """True if SPF has passed for a repetition, so that it may be a correspondent's whatever the client's name."""
+    is_spf_open: bool = False
+    """True if DNS has to be asked in case the mail is deferred."""
+
+
+NO_FINDINGS: Final = Findings()
+
+
+class CheckRequest:
+    """A check with all its parts. Raises `Rejected` without a recipient, or for a client that is no IP address.
+
+    With an SMTP instance the request id is derived from node, instance and recipient, so that a mail which is asked
+    about twice is the same operation. Each further round of the mail has a `next_request_id`. So the second question
+    takes the same steps to the same verdict.
     """
 
     command: bytes
@@ -52,12 +72,6 @@ class CheckRequest:
     """The packed triplet as a record stores it. It is empty under the setting `privacy`."""
     is_access_line = False
     """True if the client must wait longer, so that the command has the flag `ACCESS_LINE`."""
-    is_authentic = False
-    """SPF has passed, so the mail may be a correspondent's whatever the client's name. Set only in a repetition."""
-    follows_deferral = False
-    """The command has the flag `REPEATED`."""
-    exemption: ConditionalExemption | None = None
-    """Set if the request is submitted only when DNS objects to its exemption."""
 
     def __init__(
         self,
@@ -66,39 +80,39 @@ class CheckRequest:
         current: SettingsRevision,
         mail: Mail,
         allow: Callable[[bytes], bool] | None = None,
+        findings: Findings = NO_FINDINGS,
     ) -> None:
         """Make the command for a mail under the settings `current`.
 
         `node` is the label of `node_id` in records. `allow` tells whether a client network is believed to be allowed.
         """
         self._node = node
-        self._allow = allow
+        self._allow = None if findings.must_wait else allow
+        self.current = current
         self.mail = mail
-        self._must_wait = False
+        self.findings = findings
         self.client = mail.client
         self._simple = simple_sender(mail.sender)
         self.sender = self._simple or normal_sender(mail.sender)
         given = mail.recipient
         self._forms = recipient_forms(given if isinstance(given, str) else b"" + given)  # A bytearray has no hash.
         self.recipient = self._forms.normal
-        self.instance = mail.instance
-        self.id: bytes | None = None
+        first_id = None
         if mail.instance:
-            name = mail.instance.encode("utf-8", "surrogatepass")
-            self.id = _derive_id(node_id.encode(), name, self.recipient)
-        self.operation = self.id
-        """The request id of the next operation."""
-        self.renew(current)
+            first_id = _derive_id(node_id.encode(), mail.instance.encode("utf-8", "surrogatepass"), self.recipient)
+        self.request_id = findings.request_id or first_id
+        """The cluster remembers its result by this."""
+        self.name = None if first_id is None else (first_id, findings.is_repetition)
+        """A node that decides alone remembers its outcome by this, which stays the same under newer settings."""
+        self._pack(self._allow)
 
-    def renew(self, current: SettingsRevision) -> None:
-        """Make the command under these settings."""
-        self.current = current
+    def _pack(self, allow: Callable[[bytes], bool] | None) -> None:
+        current = self.current
         settings = current.settings
         network = network_of(self.client, settings.network4, settings.network6)
-        allow = self._allow if current.auto_allow else None
-        self.hinted = allow is not None and allow(network)
-        if current.former_widths and allow is not None and not self.hinted:
-            if allowed := next(filter(allow, self._networks()), None):
+        self.hinted = False
+        if allow is not None and current.auto_allow:
+            if allowed := next(filter(allow, self._networks() if current.former_widths else (network,)), None):
                 network = allowed
                 self.hinted = True
         self.network = network
@@ -113,16 +127,16 @@ class CheckRequest:
         if self.is_access_line:
             flags |= ACCESS_LINE
         if aliases or self.is_access_line:
-            flags = flags | ALIASED | (REPEATED if self.follows_deferral else 0)
+            findings = self.findings
+            follows_deferral = findings.is_repetition and (findings.pool or findings.is_authentic)
+            flags = flags | ALIASED | (REPEATED if follows_deferral else 0)
             rest = rest + aliases + len(aliases).to_bytes()
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
 
     def prefer_allowed(self, allow: Callable[[bytes], bool]) -> None:
         """Make the command again, and also count as allowed each network for which `allow` returns True."""
         if (known := self._allow) is not None:
-            self._allow = lambda network: known(network) or allow(network)
-            self.renew(self.current)
-            self._allow = known
+            self._pack(lambda network: known(network) or allow(network))
 
     def _networks(self) -> list[bytes]:
         """Return the client's networks under the present and the former widths."""
@@ -148,26 +162,27 @@ class CheckRequest:
         triplet by accident.
         """
         mail = self.mail
+        findings = self.findings
         settings = self.current.settings
         aliases = self._former_aliases() if self.current.former_widths else b""
         pool = pool_of(mail.client_name, self.client) if mail.client_name else ""
         if not pool and mail.client_name and must_wait_longer(mail.client_name):
             self.is_access_line = True
         # Bots have the name `unknown`, or a generic name. A missing name only means that the caller does not know it.
-        may_pass = self.sender and not self._must_wait and (pool or mail.pool or not mail.client_name)
+        may_pass = self.sender and not findings.must_wait and (pool or findings.pool or not mail.client_name)
         sender = service = self.sender
         _, recipient, domain, mailbox, has_spellings = self._forms
         if not self._simple:
             sender = plain_sender(mail.sender, sender)
             service = service_of(sender) if may_pass else sender
             has_spellings = has_spellings or sender != self.sender or sender.count(b"xn--") > 0
-        if not (may_pass or pool or mail.pool or has_spellings or self.is_authentic):
+        if not (may_pass or pool or findings.pool or has_spellings or findings.is_authentic):
             return aliases
         clients = [pool.encode() if pool and settings.pools else self.network]
-        if mail.pool:
+        if findings.pool:
             if settings.pools:
-                clients.append(SPF_POOL + mail.pool.encode("utf-8", "replace"))
-            if mail.spf_pass:
+                clients.append(SPF_POOL + findings.pool.encode("utf-8", "replace"))
+            if findings.is_vouched:
                 aliases += VOUCHED + self.key
         if settings.known_senders == "domain":
             service = service.rpartition(b"@")[2]
@@ -176,7 +191,7 @@ class CheckRequest:
                 aliases += ATTEMPT + key_of(b"\n".join((ATTEMPT, client, sender, recipient)))
             if may_pass and settings.known_senders != "none":
                 aliases += SENDER + key_of(b"\n".join((SENDER, client, service, domain)))
-        if (may_pass or self.is_authentic) and settings.correspondents:
+        if (may_pass or findings.is_authentic) and settings.correspondents:
             aliases += CORRESPONDENT + key_of(pack_triplet(ANY_NETWORK, sender, mailbox))
         return aliases
 
@@ -184,32 +199,15 @@ class CheckRequest:
         formers = (each for each in self._networks() if each != self.network)
         return b"".join(FORMER + key_of(pack_triplet(each, self.sender, self.recipient)) for each in formers)
 
-    def repeated(self, mail: Mail, *, is_authentic: bool = False) -> CheckRequest:
-        """Return the request that follows this one, now that DNS has answered."""
-        repetition = copy(self)
-        repetition.mail = mail
-        repetition.is_authentic = is_authentic
-        repetition.follows_deferral = bool(mail.pool) or is_authentic
-        repetition.next_operation()
-        repetition.id = repetition.operation  # A node that decides alone remembers its answers by this.
-        repetition.renew(self.current)
-        return repetition
-
-    def next_operation(self) -> None:
-        """Derive a new request id, because the check is submitted again with newer settings or an answer from DNS."""
-        if self.operation is not None:
-            self.operation = _derive_id(self.operation, self.current.revision.to_bytes(8, "big"))
-
     @property
     def may_be_allowed(self) -> bool:
         """True if the client may pass because it is allowed."""
         return self._allow is not None
 
-    def require_wait(self) -> None:
-        """Have the triplet wait even if its client is allowed, or its sender known."""
-        self._allow = None
-        self._must_wait = True
-        self.renew(self.current)
+
+def next_request_id(request_id: bytes | None, current: SettingsRevision) -> bytes | None:
+    """Return the request id of a mail's next round, which is made under the settings `current`."""
+    return None if request_id is None else _derive_id(request_id, current.revision.to_bytes(8, "big"))
 
 
 def _derive_id(*parts: bytes) -> bytes:

@@ -15,7 +15,6 @@ from raftcluster.errors import (
     StorageFailed,
     Unavailable,
 )
-from raftcluster.mail.greylist import decider
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import ANSWERED, HEAD, Mail
@@ -23,6 +22,7 @@ from raftcluster.mail.greylist.machine.features import FEATURES
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_totals
 from raftcluster.mail.greylist.machine.settings import ANY_DELAY, SHORT_DELAY, Settings, SettingsRevision
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.stages import verdicts
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.local_host import LocalHost
 
@@ -135,13 +135,13 @@ def test_a_message_gets_one_header(host: LocalHost, greylist: Greylist) -> None:
 
 
 def test_stored_instances_are_bounded(host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(decider, "INSTANCES_KEPT", 10)
+    monkeypatch.setattr(verdicts, "INSTANCES_KEPT", 10)
     for number in range(50):
         mail = {**MAIL, "recipient": f"b@example{number}.org"}
         greylist.check(**mail)
         host.now += DELAY
         assert greylist.check(**mail, instance=f"i{number}").header is not None
-    assert len(greylist._decider.headers) == 10
+    assert len(greylist._decider.verdicts._headers) == 10
 
 
 def test_the_header_text_is_a_setting(host: LocalHost, greylist: Greylist) -> None:
@@ -226,11 +226,11 @@ def test_the_tick_thread_must_not_wait_for_a_check(host: LocalHost) -> None:
 def test_stored_degraded_triplets_are_bounded(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(decider, "DEGRADED_KEPT", 10)
+    monkeypatch.setattr(verdicts, "DEGRADED_KEPT", 10)
     host.failure = Unavailable("no quorum")
     for number in range(50):
         greylist.check(**{**MAIL, "recipient": f"b{number}x@example.org"})
-    assert len(greylist._decider._degraded_by_triplet) == 10
+    assert len(greylist._decider.verdicts._degraded_by_triplet) == 10
 
 
 # --- `ack = early`, of earlier versions

@@ -89,7 +89,8 @@ def test_verdicts_have_the_order_of_their_mails(host: BatchHost, check: Check) -
     verdicts = check(greylist, iter(expected))
     assert reasons(verdicts) == list(expected.values())
     assert logged[2:] == [(*each, "api") for each in zip(expected, verdicts, strict=True)]
-    assert host.sizes == [2, 5] and verdicts[0] is verdicts[-1]
+    assert host.sizes == [2, 6], "the listed mail is in the batch, and exempt mail has no command"
+    assert verdicts[0] is verdicts[-1]
     assert check(greylist, []) == []
 
 
@@ -205,7 +206,7 @@ def test_settings_that_change_within_a_batch_decide_about_the_rest(host: BatchHo
 
 
 def test_single_checks_of_one_turn_share_a_batch(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcluster.mail.greylist.batches.STEP_SECONDS", 1e12)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.collector.STEP_SECONDS", 1e12)
     soon: list[Callable[[], None]] = []
     answers: list[str] = []
     greylist = Greylist(host, call_soon=soon.append)

@@ -26,12 +26,12 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.dns import nameservers as system
 from raftcluster.mail.greylist.dns import probes as dns_probes
 from raftcluster.mail.greylist.dns import resolver as dns_resolver
 from raftcluster.mail.greylist.dns import service, wire
 from raftcluster.mail.greylist.dns import spf as dns_spf
+from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
 from raftcluster.mail.greylist.dns.resolver import CachingResolver
@@ -41,7 +41,9 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.stages.batch import MailBatch
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
+from raftcluster.mail.greylist.stages.stage3_decide import Decider
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.name_server import NameServer
@@ -539,7 +541,7 @@ def test_a_known_pool_takes_one_command_and_no_other_thread(
     server.spf("shop.example", POOL)
     assert reason(greylist, sender="first@shop.example") == "new"
     monkeypatch.setattr(Lookups, "ask", None)
-    monkeypatch.setattr(CheckRequest, "repeated", None)
+    monkeypatch.setattr(DnsChecks, "note_repetition", None)
     assert greylist.check(**MAIL).reason == greylist.check(**MAIL | {"client": "10.0.0.1"}).reason == "new"
     host.now += DELAY
     assert greylist.check(**MAIL | {"client": "198.51.100.1", "client_name": "unknown"}).reason == "waited"
@@ -549,26 +551,33 @@ def test_a_known_pool_takes_one_command_and_no_other_thread(
 def test_a_deferred_mail_is_packed_again_only_if_spf_passes(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    packed_again = []
+    packed = []
+    pack = Packer.pack
 
-    def make_request(*arguments: Any) -> CheckRequest:
-        request = CheckRequest(*arguments)
-        packed_again.append(request.mail.sender)
-        return request
+    def note_and_pack(packer: Packer, batch: MailBatch) -> None:
+        packed.extend(mail.sender for mail in batch.mails)
+        pack(packer, batch)
 
-    monkeypatch.setattr("raftcluster.mail.greylist.batches.CheckRequest", make_request)
+    monkeypatch.setattr(Packer, "pack", note_and_pack)
     server.spf("shop.example", POOL)
     server.spf("forged.example", "-all")
     senders = ["a@forged.example", "a@without-spf.example", "a@shop.example"]
     assert [greylist.check(**MAIL | {"sender": each}, deadline=60).reason for each in senders] == ["new"] * 3
-    assert packed_again == ["a@shop.example"]
+    assert packed == [*senders, "a@shop.example"]
 
 
 def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    submit_many, batches = Decider.submit_many, []
-    monkeypatch.setattr(Decider, "submit_many", lambda *given: (batches.append(len(given[1])), submit_many(*given)))
+    repetitions = []
+    decide = Decider.decide
+
+    def note_and_decide(decider: Decider, batch: MailBatch, on_decided: Any) -> None:
+        if batch.findings[0].is_repetition:
+            repetitions.append(len(batch.mails))
+        decide(decider, batch, on_decided)
+
+    monkeypatch.setattr(Decider, "decide", note_and_decide)
     server.spf("shop.example", POOL)
     assert reason(greylist, sender="a@known.example") == "new"
     server.awake.clear()
@@ -580,7 +589,7 @@ def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
     assert greylist.explain(**MAIL | {"sender": "a@" + "x" * 64 + ".example"})["spf"] == "none", "the others wait now"
     server.awake.set()
     eventually(lambda: len(answered) == len(mails))
-    assert batches == [5]
+    assert repetitions == [5]
 
 
 @pytest.mark.parametrize("ttls", [(0, 3600), (3600, 3600), (3600, 0)], ids=str)

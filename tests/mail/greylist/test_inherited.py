@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -13,12 +14,13 @@ import pytest
 import raftcluster
 from raftcluster.errors import Unavailable
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 from raftcluster.mail.greylist.inherited.records import INHERITED_LOOK_UPS
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.policy.server import PolicyServer
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import SEED, eventually, free_ports
 from tests.support.local_host import LocalHost
 from tests.support.policy_client import PolicyClient
 
@@ -55,19 +57,66 @@ def test_a_domain_that_sqlgrey_knew_passes(tmp_path: Path, replicate: bool) -> N
 def test_a_flood_of_checks_is_looked_up_in_parts_and_all_at_once_when_the_node_ends() -> None:
     soon: list[Callable[[], None]] = []
     answered: list[int] = []
+    turns: list[int] = []
+    host = LocalHost([GreylistMachine(), ListsMachine()])
 
     def call_soon(work: Callable[[], None]) -> None:
-        if len(answered) > INHERITED_LOOK_UPS:
+        if len(turns) == 2:
             raise Unavailable("the node is closed")
         soon.append(work)
 
-    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]), call_soon=call_soon)
+    def take_turn() -> None:
+        turns.append(len(answered))
+        soon.pop()()
+
+    greylist = Greylist(host, call_soon=call_soon)
     greylist.configure({"inherited": "sqlgrey/24/64/9999999999"})
-    mails = [Mail("192.0.2.7", None, "a@example.net", f"{each}@example.org") for each in range(4 * INHERITED_LOOK_UPS)]
-    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    size = INHERITED_LOOK_UPS * 3 // 4
+    for first in range(0, 6 * size, size):
+        mails = [Mail("192.0.2.7", None, "a@example.net", f"{first + each}@example.org") for each in range(size)]
+        greylist.submit_many(lambda places, _, first=first: answered.extend(first + each for each in places), mails)
     assert answered == []
-    soon.pop()()
-    assert len(answered) == INHERITED_LOOK_UPS
-    soon.pop()()
-    assert answered == list(range(len(mails)))
+    take_turn()
+    assert answered == list(range(size)), "the second list is only begun"
+    take_turn()
+    assert answered == list(range(6 * size))
     assert soon == []
+
+
+def test_nothing_is_looked_up_after_the_end_of_the_scheme() -> None:
+    soon: list[Callable[[], None]] = []
+    host = LocalHost([GreylistMachine(), ListsMachine()])
+    greylist = Greylist(host, call_soon=soon.append)
+    greylist.configure({"inherited": f"sqlgrey/24/64/{host.now // 1000}"})
+    answered: list[int] = []
+    mails = [Mail("192.0.2.7", None, "a@example.net", "b@example.org")]
+    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    soon.pop()()  # This look-up tells the node the cluster time.
+    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    assert answered == [0, 0]
+    assert soon == []
+
+
+SENDER_PARTS = [
+    *("prvs=", "PRVS=", "msprvs1=", "btv1==", "srs0=", "SRS0=", "SRS0+", "srs1="),
+    *("=", "==", "+", "-", ".", "_", "#", "@"),
+    *("1234abcdef", "1234ABCDEF", "abcdefghijk", "4711", "7", "a", "Anna", "T7", "far.example", "é", " ", "\x01"),
+]
+
+
+def test_no_sender_with_a_key_in_postgrey_is_passed_over() -> None:
+    print("seed", SEED)
+    chance = Random(SEED)
+    scheme = KeyScheme("postgrey", 24, 64)
+    mails = []
+    for _ in range(40_000):
+        local = "".join(chance.choices(SENDER_PARTS, k=chance.randrange(1, 5)))
+        if chance.random() < 0.3:
+            fields = ("".join(chance.choices(SENDER_PARTS, k=chance.randrange(1, 3))) for _ in range(4))
+            local = chance.choice(["SRS0=", "prvs="]) + "=".join(list(fields)[: chance.choice([2, 4])])
+        mails.append(Mail("192.0.2.7", None, local + chance.choice(["@example.net"] * 9 + [""]), "b@example.org"))
+    with_keys = {at for at, mail in enumerate(mails) if scheme.keys(mail.client, mail.sender, mail.recipient)}
+    concerned = set(scheme.concerned(mails))
+    assert [mails[at].sender for at in with_keys - concerned] == []
+    assert len(with_keys) > 1_000
+    assert len(concerned) < 0.7 * len(mails)

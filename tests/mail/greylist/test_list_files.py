@@ -17,7 +17,7 @@ from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.lists.expressions import required_ending
+from raftcluster.mail.greylist.lists.expressions import ExpressionSet, required_ending
 from raftcluster.mail.greylist.lists.file_syntax import ABOUT, parse
 from raftcluster.mail.greylist.lists.machine import FEATURE, ListsMachine
 from raftcluster.mail.greylist.lists.networks import by_prefix, is_plain_network
@@ -136,6 +136,7 @@ def test_any_line_is_a_comment_an_entry_in_normal_form_or_named(line: str, about
     [
         (r"/^(?:mx|out)[0-9]\.example\.org$/", "mx1.example.org", "example.org"),
         (r"/a\.b?c.org$/", "a.c-org", "org"),
+        (r"/^smtp[0-9].example.com$/", "smtp1-example-com", "example?com"),
         (r"/\.org/", "a.org.net", ""),
         (r"/\.\x61$/", "b.a", ""),
         (r"/^mx|\.org$/", "mx.net", ""),
@@ -146,7 +147,9 @@ def test_any_line_is_a_comment_an_entry_in_normal_form_or_named(line: str, about
     ],
 )
 def test_the_ending_of_an_expression_excludes_no_match(expression: str, matching: str, ending: str) -> None:
-    assert is_match(expression, matching) and required_ending(expression) == ending
+    assert is_match(expression, matching)
+    assert required_ending(expression) == ending
+    assert all(ExpressionSet([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
 
 
 def test_an_import_adds_and_with_sync_removes(host: LocalHost, lists: GreylistLists, file: Path) -> None:

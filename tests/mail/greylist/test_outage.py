@@ -16,11 +16,11 @@ from raftcluster.consensus.outage import OutageWatch
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Outage
-from raftcluster.mail.greylist import decider
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.decider import LEAST_SECONDS
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
+from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS
+from raftcluster.mail.greylist.stages.stage3_decide import LOCAL_DECISION_SECONDS
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.storage.local import LocalStore
 from tests.support.local_host import LocalHost
@@ -101,7 +101,7 @@ def test_the_first_check_leaves_time_for_a_slow_disk(site: Site) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.decides = False
     assert site.check(0).reason == "new"
-    assert site.waits[0] <= 30 - decider.LOCAL_DECISION_SECONDS
+    assert site.waits[0] <= 30 - LOCAL_DECISION_SECONDS
 
 
 def follower(election: Any, linked: set[str]) -> Any:

@@ -19,7 +19,7 @@ from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
-from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.request import CheckRequest, Findings
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 
@@ -76,7 +76,8 @@ def pool(number: int) -> tuple[str, str]:
 def command(mail: Mail) -> bytes:
     current = SettingsRevision(0, {})
     current.has_aliases = True
-    return CheckRequest("node-1", b"node-1\0\0", current, mail).repeated(mail).command
+    findings = Findings(pool=mail.pool, is_repetition=True, is_vouched=mail.spf_pass)
+    return CheckRequest("node-1", b"node-1\0\0", current, mail, findings=findings).command
 
 
 @MODES

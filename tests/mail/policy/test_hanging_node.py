@@ -11,8 +11,7 @@ from typing import Any, Final
 import pytest
 
 from raftcluster import Node
-from raftcluster.mail.greylist import decider
-from raftcluster.mail.greylist.batches import Batches
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.storage.log import LogStore
 from raftcluster.testing import Cluster
@@ -83,7 +82,7 @@ def test_every_request_is_answered_in_time(
         server = stack.enter_context(closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=DEADLINE)))
         server.start()
         clients = [stack.enter_context(PolicyClient(server.address)) for _ in MAILS]
-        node.greylist._decider._settings_read_at -= decider.FRESH_SECONDS
+        node.greylist._settings._stale_at = 0.0
         with hanging(node):
             began = time.monotonic()
             for client, (attributes, _) in zip(clients, MAILS, strict=True):
@@ -112,7 +111,7 @@ def test_only_one_read_waits_for_a_hanging_tick_thread(monkeypatch: pytest.Monke
             for _ in range(2):
                 greylist.lists.refresh()
                 greylist._allowed_clients.refresh()
-                greylist._decider.refresh_settings(is_brief=True)
+                greylist._settings.refresh(is_brief=True)
             assert len(waits) == 1
         greylist.lists.add("allow", "client", "192.0.2.0/24")
         mail = {"client": "192.0.2.8", "sender": "c@example.net", "recipient": "d@example.org"}
@@ -122,14 +121,15 @@ def test_only_one_read_waits_for_a_hanging_tick_thread(monkeypatch: pytest.Monke
 def test_a_request_that_takes_long_to_examine_does_not_hold_up_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     hangs = threading.Event()
     goes_on = threading.Event()
-    pack = Batches.pack
+    pack = Packer.pack
 
     def hang(*arguments: Any) -> Any:
-        hangs.set()
-        goes_on.wait()
+        if threading.current_thread() is not threading.main_thread():
+            hangs.set()
+            goes_on.wait()
         return pack(*arguments)
 
-    monkeypatch.setattr(Batches, "pack", hang)
+    monkeypatch.setattr(Packer, "pack", hang)
     with Cluster(1, replay=False) as cluster, ExitStack() as stack:
         greylist = cluster[0].greylist
         server = stack.enter_context(closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=60)))

@@ -26,7 +26,7 @@ MAIL = {"client": "192.0.2.8", "sender": "c@example.net", "recipient": "d@exampl
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     monkeypatch.setattr(overdue, "GRACE_SECONDS", 0.05)
-    monkeypatch.setattr("raftcluster.mail.greylist.batches.FLUSH_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.collector.FLUSH_SECONDS", 0.0)
     with Cluster(1, replay=False) as cluster:
         cluster[0].greylist.configure({"on_unavailable": "defer"})
         cluster[0].greylist.preload()

@@ -22,13 +22,6 @@ class DnsQuestion(NamedTuple):
     """The zones of the block lists to ask."""
 
 
-class ConditionalExemption(NamedTuple):
-    """An exemption that stands unless DNS objects."""
-
-    reason: str
-    question: DnsQuestion
-
-
 class SpfResult(NamedTuple):
     """The statement of a sender's domain about a client."""
 

@@ -61,7 +61,9 @@ def simple_sender(sender: str | bytes) -> bytes:
 
 def plain_address(address: bytes) -> bytes:
     """Return an address with its domain in ASCII, and without a BATV tag, even inside an SRS address."""
-    return to_ascii_address(_TAG.sub(b"", _TAG_BEHIND.sub(rb"\1", address)) if address.count(b"=") else address)
+    if address.count(b"prvs") or address.count(b"btv1"):
+        address = _TAG.sub(b"", _TAG_BEHIND.sub(_user_before_tag, address))
+    return to_ascii_address(address)
 
 
 def plain_sender(given: str | bytes, normal: bytes) -> bytes:
@@ -70,7 +72,9 @@ def plain_sender(given: str | bytes, normal: bytes) -> bytes:
     This needs the address as it was `given`, because the normal form of `prvs=user=TAG@d` has lost the user.
     """
     if given[:5].lower() in ("prvs=", b"prvs=") and len(given) <= ADDRESS_BYTES:
-        normal = normal_sender(_TAG_BEHIND.sub(rb"\1", to_bytes(given).lower()))
+        untagged, tags = _TAG_BEHIND.subn(_user_before_tag, to_bytes(given).lower())
+        if tags:
+            normal = normal_sender(untagged)
     return plain_address(normal)
 
 
@@ -104,6 +108,10 @@ def without_srs(address: bytes) -> bytes:
     """Return the original sender of an SRS address in lower case. Any other address is returned unchanged."""
     found = _SRS.fullmatch(address)
     return found[2] + b"@" + found[1] if found else address
+
+
+def _user_before_tag(tagged: re.Match[bytes]) -> bytes:
+    return tagged[1]
 
 
 def _masked(token: re.Match[bytes]) -> bytes:

@@ -10,8 +10,8 @@ from importlib.resources import files
 from typing import Final
 
 from raftcluster.mail.greylist.envelope.client_names import is_generic_name
-from raftcluster.mail.greylist.machine.settings import Settings
 
+AUTHENTICATED: Final = "authenticated"
 ROLE: Final = "role"
 PROVIDER: Final = "provider"
 MEMBER: Final = "member"
@@ -30,22 +30,23 @@ GENERIC_NAME: Final = "the client has a generic name, as of an access line or a 
 
 TEXT: Final = files("raftcluster.mail.greylist.exempt").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)
-ROLES: Final = tuple(f"{each}@".encode() for each in _FILE["roles"]["local_parts"])
+_ROLES: Final = tuple(f"{each}@".encode() for each in _FILE["roles"]["local_parts"])
 """A recipient that begins with one of these is a role address."""
-PROVIDER_NAMES: Final = tuple(f".{name}" for each in _FILE["providers"].values() for name in each["names"])
+_PROVIDER_NAMES: Final = tuple(f".{name}" for each in _FILE["providers"].values() for name in each["names"])
 """A client whose verified name ends with one of these belongs to a large provider."""
 PROVIDER_DOMAINS: Final[tuple[str, ...]] = tuple(name for each in _FILE["providers"].values() for name in each["spf"])
 """Domains whose SPF records have the providers' address ranges."""
 _PROVIDER_RECORDS: Final = tuple(f".{each}" for each in PROVIDER_DOMAINS)
 
 
-def built_in_exemption(settings: Settings, client_name: str | None, recipient: bytes) -> str:
-    """Return `ROLE` or `PROVIDER` if the mail is exempt, and otherwise an empty text. `recipient` is in normal form."""
-    if settings.exempt_roles and recipient.startswith(ROLES):
-        return ROLE
-    if settings.exempt_providers and client_name and client_name.lower().endswith(PROVIDER_NAMES):
-        return PROVIDER
-    return ""
+def is_role(recipient: bytes) -> bool:
+    """Return True if a recipient in normal form is a role address, such as postmaster@."""
+    return recipient.startswith(_ROLES)
+
+
+def is_provider(client_name: str | None) -> bool:
+    """Return True if a verified name belongs to a large provider."""
+    return bool(client_name and client_name.lower().endswith(_PROVIDER_NAMES))
 
 
 def is_provider_record(domain: str) -> bool:

@@ -1,4 +1,5 @@
-"""`Greylist.explain`, which tells the verdict that a mail would get. Begin with `dry_run`.
+"""`Greylist.explain`, which tells the verdict that a mail would get. Begin with `explainer`.
 
-The mail takes the stages of a check. In the third, `explanation` reads the records where a check would change them.
+The mail takes the stages of a check in a `dry_run`. In the third stage, `explanation` reads the records where a check
+would change them.
 """

@@ -1,4 +1,4 @@
-"""Takes a request through the steps of a check without recording it, so that `explain` needs no rules of its own."""
+"""Takes a mail through the stages of a check without recording it, so that `explain` needs no rules of its own."""
 
 from __future__ import annotations
 
@@ -8,61 +8,76 @@ from functools import partial
 from queue import Empty, SimpleQueue
 
 from raftcluster.codec import Value
-from raftcluster.errors import Unavailable
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.waiting.queues import get_within
-from raftcluster.mail.greylist.decider import OnVerdict
+from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts
-from raftcluster.mail.greylist.dns.service import Lookups
-from raftcluster.mail.greylist.dns_checks import CORRESPONDENT, DnsChecks, objection
-from raftcluster.mail.greylist.machine.rules import PASS
+from raftcluster.mail.greylist.dns.rules import objection
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.stages.answer_sheet import Answer
+from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided
+from raftcluster.mail.greylist.stages.pipeline import Pipeline
+from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
+from raftcluster.mail.greylist.stages.verdicts import CORRESPONDENT
 from raftcluster.mail.greylist.verdict import Verdict
 
 
 class DryRun:
-    """Stands in for the `Decider` during one check, and reads the records where that would change them."""
+    """Is stage 3 for one check, and reads the records where the `Decider` would change them."""
 
-    def __init__(self, read: Callable[[CheckRequest], dict[str, Value]]) -> None:
+    def __init__(
+        self, screen: Screen, packer: Packer, dns: DnsChecks | None, read: Callable[[CheckRequest], dict[str, Value]]
+    ) -> None:
         """`read` returns what the records say about a request, as `explanation.explain` does."""
+        self._packer = packer
         self._read = read
         self._steps: SimpleQueue[Callable[[], None]] = SimpleQueue()
         """DNS answers on a thread that must not wait for a read, so the caller's thread takes these steps."""
         self._explained: list[tuple[Verdict, dict[str, Value]]] = []
+        self._was_conditional = False
         self.facts: list[DnsFacts] = []
-        """The answers of DNS that the check has used."""
+        """These are the answers of DNS that the check has used."""
+        self.is_exempt_at_once = False
+        """True if stage 1 has exempted the mail without a condition."""
+        self._pipeline = Pipeline(screen, packer, self, dns, self.facts.append)
 
-    def run(self, request: CheckRequest, lookups: Lookups) -> dict[str, Value] | str:
-        """Return the explanation of the final verdict, or only its reason if the mail turns out to be exempt."""
-        final: list[Verdict | None] = []
-        checks = DnsChecks(lookups, self, partial(Verdict, PASS), self.facts.append)
-        end = time.monotonic() + limits.CALL_SECONDS
-        checks.submit(request, lambda verdict, _: self._steps.put(partial(final.append, verdict)), end)
+    def run(self, current: SettingsRevision, mail: Mail) -> dict[str, Value] | str:
+        """Return the explanation of the final verdict, or only its reason if the mail is exempt. Raises `Rejected`."""
+        final: list[Answer] = []
+
+        def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:
+            self._steps.put(partial(final.extend, answers))
+
+        batch, sorted_out = self._pipeline.prepare(current, [mail])
+        self._was_conditional = isinstance(sorted_out.get(0), ConditionalExemption)
+        self.is_exempt_at_once = isinstance(sorted_out.get(0), Verdict)
+        self._pipeline.start(batch, sorted_out, on_answers, time.monotonic() + limits.CALL_SECONDS)
         while not final:
             try:
                 step = get_within(self._steps, 2 * limits.CALL_SECONDS)
             except Empty:
                 raise Unavailable("the node's look-ups do not answer", subject="dns", remedy="ask again") from None
             step()
-        [verdict] = final
-        assert verdict is not None, "a failed read has raised its error"
-        return next((explanation for given, explanation in self._explained if given is verdict), verdict.reason)
+        [answer] = final
+        if isinstance(answer, RaftclusterError):
+            raise answer
+        return next((explanation for given, explanation in self._explained if given is answer), answer.reason)
 
-    def objection_to(self, request: CheckRequest) -> str:
-        """Return why DNS has kept the request from passing at once, or an empty text."""
-        if request.exemption or any(verdict.reason == CORRESPONDENT for verdict, _ in self._explained):
+    def objection(self) -> str:
+        """Return why DNS has kept the mail from passing at once, or an empty string."""
+        if self._was_conditional or any(verdict.reason == CORRESPONDENT for verdict, _ in self._explained):
             return next(filter(None, map(objection, self.facts)), "")
         return ""
 
-    def submit(self, request: CheckRequest, on_verdict: OnVerdict, end: float) -> None:
-        self._steps.put(partial(self._decide, request, on_verdict))
+    def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        self._steps.put(partial(self._decide, batch, on_decided))
 
-    def submit_many(self, checks: Sequence[tuple[CheckRequest, OnVerdict]], end: float) -> None:
-        for request, on_verdict in checks:
-            self.submit(request, on_verdict, end)
-
-    def _decide(self, request: CheckRequest, on_verdict: OnVerdict) -> None:
-        explanation = self._read(request)
+    def _decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        explanation = self._read(self._packer.request_at(batch, 0))
         verdict = Verdict(explanation["action"], explanation["rule"], explanation["seconds_left"])
         self._explained.append((verdict, explanation))
-        on_verdict(verdict, None)
+        on_decided(batch, [verdict])

@@ -7,7 +7,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.exempt.built_in import EXPLANATIONS
-from raftcluster.mail.greylist.inherited.records import INHERITED, inherited_keys, read_inherited
+from raftcluster.mail.greylist.inherited.records import INHERITED, read_inherited
 from raftcluster.mail.greylist.lists.index import ALLOWED, NOT_OPTED_IN, OPTED_OUT
 from raftcluster.mail.greylist.local.records import Own, living_client, living_record, living_related
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
@@ -76,7 +76,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
         text += " (from another host of the sender's pool, or in another spelling)"
     elif kind == FORMER:
         text += " (under a former network width)"
-    if read_inherited(request, inherited_keys(settings, request.mail, now, request.may_be_allowed), tables, now):
+    if read_inherited(request, tables, now):
         action = PASS
         left = 0
         rule = INHERITED.reason
@@ -99,7 +99,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
         "passes_at_ms": now + left,
         "key": request.key.hex(),
         "network": request.network.decode(),
-        "pool": (current.has_aliases and settings.pools and request.mail.pool) or request.pool or None,
+        "pool": (current.has_aliases and settings.pools and request.findings.pool) or request.pool or None,
         "sender": request.sender.decode("utf-8", "backslashreplace"),
         "recipient": request.recipient.decode("utf-8", "backslashreplace"),
         "first_seen_ms": record.first if record else None,

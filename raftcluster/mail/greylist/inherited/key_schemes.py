@@ -7,12 +7,13 @@ those of postgrey 1.37, sqlgrey 1.8 and rspamd 3.4.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from hashlib import blake2b, sha1
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
+from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import (
     KEY_BYTES,
     key_of,
@@ -33,6 +34,15 @@ _PATTERN_PARTS: Final = 100
 _NUMBER: Final = re.compile(rb"\b\d+\b")
 _TAG: Final = re.compile(rb"[0-9a-z]{10}")
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]+")
+_SAME_IN_POSTGREY: Final = re.compile(
+    r"""(?x)
+      [^0-9=] [^=]*+                                        # It has no tag, and does not begin with a number.
+    | (?i:srs0) (?:= [!-*,-<>?A-~]{1,99}+){4} @ [!-?A-~]*    # It has an SRS tag, and no extension.
+    | (?:prvs= [0-9a-z]{10} =)?                             # It may have a BATV tag in front of the user.
+      (?! (?i:(?:ms)?prvs|btv1|srs) | [0-9]*[+@]) [!-?A-~]{1,255}+ @ [!-?A-~]*
+    """
+)
+"""A sender that matches has no key of its own in postgrey, because our normal form of it is postgrey's, too."""
 
 
 class _Attempt(NamedTuple):
@@ -50,6 +60,13 @@ class KeyScheme(NamedTuple):
     name: str
     network4: int
     network6: int
+
+    def concerned(self, mails: Sequence[Mail]) -> Iterable[int]:
+        """Return the indexes of the mails that may have `keys`. This costs far less than to make the keys."""
+        if self.name != "postgrey":
+            return range(len(mails))
+        is_same = _SAME_IN_POSTGREY.fullmatch
+        return [at for at, mail in enumerate(mails) if not (isinstance(mail.sender, str) and is_same(mail.sender))]
 
     def keys(self, client: str, sender: str | bytes, recipient: str | bytes) -> list[bytes]:
         """Return the key for a mail's sender, and then any key that the scheme has for its whole client or domain."""

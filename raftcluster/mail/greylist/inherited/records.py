@@ -1,6 +1,6 @@
 """Records that came from a predecessor under keys of its own: see `key_schemes`.
 
-While the setting `inherited` names a scheme, a node looks up a mail's keys before it submits the check. If the
+Until a scheme in the setting `inherited` ends, a node looks up a mail's keys before it submits the check. If the
 predecessor would have let the mail pass, it passes, and its triplet gets an ordinary record by a merge. A merge that is
 lost is made again with the next mail. The state machine knows nothing of this: to it these are records without
 addresses, which expire like all others.
@@ -9,67 +9,92 @@ addresses, which expire like all others.
 from __future__ import annotations
 
 import logging
+import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
+from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import forks
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting
-from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.check import KEY_AT, Mail
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, pack_triplet
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
-from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.request import CheckRequest, Findings
 from raftcluster.mail.greylist.verdict import Verdict
 
 INHERITED: Final = Verdict(action=PASS, reason="inherited")
-INHERITED_LOOK_UPS: Final = 64
+INHERITED_LOOK_UPS: Final = 256
 """The tick thread looks up this many mails in a row, so that a flood of checks does not delay its heartbeats."""
 
 log = logging.getLogger("raftcluster.greylist")
 
 
-class _LookUp(NamedTuple):
-    """A check that waits for the tick thread, with the arguments of `InheritedRecords.adopt`."""
+@dataclass(slots=True)
+class _LookUp:
+    """A list of checks that waits for the tick thread, with the arguments of `InheritedRecords.adopt`."""
 
-    request: CheckRequest
-    keys: list[bytes]
-    on_adopted: Callable[[], None]
-    on_unknown: Callable[[], None]
-
-
-def inherited_keys(settings: Settings, mail: Mail, now: int, may_be_allowed: bool = True) -> list[bytes]:
-    """Return the keys to look up. Those of whole clients and domains count only if the mail `may_be_allowed`."""
-    schemes = [scheme for scheme, end in from_setting(settings.inherited).items() if now < end]
-    count = 2 if may_be_allowed else 1
-    return [key for each in schemes for key in each.keys(mail.client, mail.sender, mail.recipient)[:count]]
+    commands: Sequence[bytes]
+    keys: Sequence[Sequence[bytes]]
+    make_request: Callable[[int], CheckRequest]
+    on_adopted: Callable[[Sequence[int]], None]
+    pending: list[int]
+    """These are the indexes of the checks that have keys, and are not looked up yet."""
+    adopted: list[int]
 
 
-def read_inherited(request: CheckRequest, keys: list[bytes], tables: ReadTables, now: int) -> Record | None:
-    """Return the inherited record by which a triplet passes, if any. A triplet that has passed by itself needs none."""
-    own = read_record(tables, request.key)
+def inherited_keys(
+    settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings], now: int
+) -> list[Sequence[bytes]]:
+    """Return the keys to look up for each mail. Those of whole clients and domains do not help one that must wait."""
+    keys: list[Sequence[bytes]] = [()] * len(mails)
+    for scheme, end in from_setting(settings.inherited).items():
+        if now < end:
+            for at in scheme.concerned(mails):
+                client, _, sender, recipient, *_ = mails[at]
+                count = 1 if findings[at].must_wait else 2
+                keys[at] = (*keys[at], *scheme.keys(client, sender, recipient)[:count])
+    return keys
+
+
+def read_inherited(request: CheckRequest, tables: ReadTables, now: int) -> Record | None:
+    """Return the inherited record by which a triplet passes, if any."""
+    [keys] = inherited_keys(request.current.settings, [request.mail], [request.findings], now)
+    return _not_forgotten(request, _read_passing(request.key, keys, tables, now), tables, now)
+
+
+def _read_passing(key: bytes, keys: Sequence[bytes], tables: ReadTables, now: int) -> list[Record]:
+    """Return the records under `keys` that would let a mail pass, unless its own triplet `key` has passed already."""
+    passing = []
+    for other in keys:
+        record = None if other == key else read_record(tables, other)
+        if record is not None and now < record.expires:
+            if record.passed or now - record.first >= read_settings(tables).waits.delay:
+                passing.append(record)
+    own = read_record(tables, key) if passing else None
+    return [] if own is not None and own.passed and now < own.expires else passing
+
+
+def _not_forgotten(request: CheckRequest, records: list[Record], tables: ReadTables, now: int) -> Record | None:
+    """Return the first of the records that no tombstone keeps from counting for this triplet."""
     triplet = pack_triplet(request.network, request.sender, request.recipient)
-    if own is not None and own.passed and now < own.expires:
-        return None
-    for key in keys:
-        record = None if key == request.key else read_record(tables, key)
-        if record is None or record.expires <= now:
-            continue
-        has_waited = record.passed or now - record.first >= read_settings(tables).waits.delay
-        if has_waited and not ActiveTombstones(tables, now).covers(request.key, record.first, triplet):
+    for record in records:
+        if not ActiveTombstones(tables, now).covers(request.key, record.first, triplet):
             return record
     return None
 
 
 class InheritedRecords:
-    """Looks up mails among the records of the previous greylister. Any thread may call it."""
+    """Looks up lists of mails among the records of the previous greylister. Any thread may call it."""
 
     def __init__(self, host: Host, call_soon: Callable[[Callable[[], None]], None]) -> None:
         """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
@@ -84,16 +109,27 @@ class InheritedRecords:
         self._waiting: deque[_LookUp] = deque()
         self._is_due = False
 
-    def adopt(self, request: CheckRequest, on_adopted: Callable[[], None], on_unknown: Callable[[], None]) -> None:
-        """Call `on_adopted` if the mail passes by an inherited record, and otherwise `on_unknown`.
+    def keys(self, settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings]) -> list[Sequence[bytes]]:
+        """Return the keys to look up for each mail, by the schemes that have not ended."""
+        if not settings.inherited:
+            return [()] * len(mails)
+        return inherited_keys(settings, mails, findings, self._now)
 
-        The call does not wait for the tick thread, because other checks would wait behind it.
+    def adopt(
+        self,
+        commands: Sequence[bytes],
+        keys: Sequence[Sequence[bytes]],
+        make_request: Callable[[int], CheckRequest],
+        on_adopted: Callable[[Sequence[int]], None],
+    ) -> None:
+        """Call `on_adopted` once, with the indexes of the checks that pass by a record under one of their `keys`.
+
+        `make_request` returns the check at an index with all its parts. The call does not wait for the tick thread,
+        because other checks would wait behind it.
         """
-        if keys := inherited_keys(request.current.settings, request.mail, self._now, request.may_be_allowed):
-            self._waiting.append(_LookUp(request, keys, on_adopted, on_unknown))
-            self._schedule()
-        else:
-            on_unknown()
+        pending = [at for at, its_keys in enumerate(keys) if its_keys]
+        self._waiting.append(_LookUp(commands, keys, make_request, on_adopted, pending, []))
+        self._schedule()
 
     def _schedule(self) -> None:
         """Have the next look-ups made soon. If the node has ended, all are made at once, and find nothing."""
@@ -103,34 +139,50 @@ class InheritedRecords:
         try:
             self._call_soon(partial(self._look_up, INHERITED_LOOK_UPS))
         except RaftclusterError:
-            self._look_up(len(self._waiting))
+            self._look_up(sys.maxsize)
 
     def _look_up(self, most: int) -> None:
-        """Make this many look-ups at most. After the node's end several threads may do so at once."""
-        for _ in range(most):
+        """Look up this many checks at most. After the node's end several threads may do so at once."""
+        while most:
             try:
-                request, keys, on_adopted, on_unknown = self._waiting.popleft()
+                look_up = self._waiting.popleft()
             except IndexError:
                 break
+            ats = look_up.pending[:most]
+            del look_up.pending[:most]
+            most -= len(ats)
             try:
-                if self._merge(request, keys):
-                    on_adopted()
-                else:
-                    on_unknown()
-            except Exception:  # One check must not end the tick thread.
+                self._adopt(look_up, ats)
+            except Exception:  # The checks go on without their inherited records, and the tick thread must not end.
+                log.exception("inherited records could not be looked up")
+            if look_up.pending:
+                self._waiting.appendleft(look_up)
+                continue
+            try:
+                look_up.on_adopted(look_up.adopted)
+            except Exception:
                 log.exception("a check failed")
         self._is_due = False
         self._schedule()
 
-    def _merge(self, request: CheckRequest, keys: list[bytes]) -> bool:
-        """Return True if one of the keys has a record that passes, and then give the triplet a record of its own."""
-        found = None
-        with suppress(RaftclusterError):  # The check itself deals with a node that cannot read or submit.
-            found, now = self._host.query(NAME, lambda tables, now: (read_inherited(request, keys, tables, now), now))
-            self._now = now
-            if found is not None:
-                counters = ((node_label(self._host.id), 0, 1),)
-                expires = now + request.current.waits.life
-                record = Record(min(found.first, now), now, expires, True, counters, request.triplet)
-                self._host.submit(NAME, ["merge", [[request.key, 0, record.pack()]]], lambda *_: None)
-        return found is not None
+    def _adopt(self, look_up: _LookUp, ats: list[int]) -> None:
+        """Find those of the checks that pass by an inherited record, and give their triplets records of their own."""
+        with suppress(RaftclusterError):  # The checks themselves deal with a node that cannot read or submit.
+            rows = self._host.query(NAME, partial(self._read_rows, look_up, ats))
+            look_up.adopted.extend(rows)
+            for row in rows.values():
+                self._host.submit(NAME, ["merge", [row]], lambda *_: None)
+
+    def _read_rows(self, look_up: _LookUp, ats: list[int], tables: ReadTables, now: int) -> dict[int, Value]:
+        """Return the row to merge for each check that passes, by its index."""
+        self._now = now
+        rows: dict[int, Value] = {}
+        for at in ats:
+            if passing := _read_passing(look_up.commands[at][KEY_AT], look_up.keys[at], tables, now):
+                request = look_up.make_request(at)
+                if found := _not_forgotten(request, passing, tables, now):
+                    counters = ((node_label(self._host.id), 0, 1),)
+                    expires = now + request.current.waits.life
+                    record = Record(min(found.first, now), now, expires, True, counters, request.triplet)
+                    rows[at] = [request.key, 0, record.pack()]
+        return rows

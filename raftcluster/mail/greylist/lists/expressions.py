@@ -18,6 +18,11 @@ LIST_EXPRESSION_STEPS: Final = 1_000
 """A compiled regular expression may have this many steps, which bounds its work per character."""
 
 
+_ANY: Final = "?"
+_ENDING_SIGNS: Final = 10
+"""Only this many signs of each ending are compared. More would rule out few texts, and take longer to compile."""
+_UNKNOWN: Final = "\0" * _ENDING_SIGNS
+"""These signs stand for the unknown beginning of a text."""
 _SET_EXPRESSIONS: Final = 50  # This many of the largest fit RE2's budget of 8 MiB for one automaton.
 
 
@@ -39,15 +44,16 @@ def find_problem(pattern: str) -> str:
 def required_ending(pattern: str) -> str:
     r"""Return the ending that every text has which a valid expression matches, or an empty text when in doubt.
 
-    For `/^mx\d\.example\.org$/` it is `example.org`.
+    For `/^mx\d\.example\.org$/` it is `example.org`. People often leave a dot without its backslash, so that it matches
+    any character. The ending then has `?` in that place, as `example?org`.
     """
-    ending = re.search(r"\.((?:[a-z0-9-]|\\\.)+)\$/$", pattern)
+    ending = re.search(r"\.((?:[a-z0-9.-]|\\\.)+)\$/$", pattern)
     if ending is None or re.search(r"\\Q|\(\?[^:]", pattern):
         return ""
     structure = re.sub(r"\\.|\[\^?[\w.-]+\]", "", pattern)
     if "|" in structure and ("[" in structure or "|" in re.sub(r"\([^()]*\)", "", structure)):
         return ""
-    return ending[1].replace("\\", "")
+    return re.sub(r"(?<!\\)\.", _ANY, ending[1]).replace("\\", "")
 
 
 class ExpressionSet:
@@ -57,11 +63,9 @@ class ExpressionSet:
         import re2
 
         usable = [pattern for pattern in patterns if not find_problem(pattern)]
-        self.endings = tuple({required_ending(pattern) for pattern in usable})
-        """A text in lower case can match only if it has one of these endings.
-
-        Callers test that first, because each call of RE2 lets other threads take the interpreter.
-        """
+        endings = sorted({required_ending(pattern)[-_ENDING_SIGNS:] for pattern in usable})
+        backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)
+        self._has_ending = re.compile("|".join(backwards), re.DOTALL).match
         self._automata: list[tuple[Any, list[str]]] = []
         for start in range(0, len(usable), _SET_EXPRESSIONS):
             automaton = re2.Set.SearchSet(_options())
@@ -70,6 +74,13 @@ class ExpressionSet:
                 automaton.Add(pattern[1:-1])
             automaton.Compile()
             self._automata.append((automaton, own))
+
+    def may_match(self, ending: str) -> bool:
+        """Return False if no expression matches any text in lower case that has this ending.
+
+        Callers test that first, because each call of RE2 lets other threads take the interpreter.
+        """
+        return self._has_ending(ending[::-1] + _UNKNOWN) is not None
 
     def first(self, text: str) -> str | None:
         """Return the first expression that matches."""

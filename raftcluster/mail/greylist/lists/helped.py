@@ -44,9 +44,13 @@ class HelpedSenders:
         self._endings = tuple(endings)
         """The last two labels of each domain. They never vary, so they rule out most senders cheaply."""
 
+    def may_have(self, ending: bytes) -> bool:
+        """Return False if there is no entry about any address that ends in this domain."""
+        return ending.endswith(self._endings)
+
     def entries(self, sender: bytes) -> list[ListEntry]:
         """Return the entries about this address, with any identifier in it."""
-        if not sender.endswith(self._endings):
+        if not self.may_have(sender):
             return []
         return self._by_service.get(service_of(plain_address(sender)), [])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import cached_property
 from itertools import chain, groupby, repeat
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
@@ -131,9 +132,8 @@ class ListIndex:
         self.blocks = networks.blocks
         """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
         self._client = networks.find
-        names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
-        self._name = names.find_name
-        self.has_names = not names.is_empty
+        self._names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
+        self._name = self._names.find_name
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
         self.helped = HelpedSenders(alive)
         self.has_senders = not self._senders.is_empty
@@ -205,18 +205,28 @@ class ListIndex:
             }
         return address >> shift in self._with_listed_parts[version, shift]
 
-    def has_name(self, name: str | None) -> bool:
-        """Return True if an entry is about a client's name."""
-        return self._name(name) is not None
+    def may_have_name(self, ending: str) -> bool:
+        """Return False if no entry is about a client name in ASCII that has this ending from its first dot on.
 
-    def has_sender(self, sender: bytes) -> bool:
-        """Return True if an entry is about a sender in normal form."""
-        return self._senders.find_address(sender) is not None or bool(self.helped.entries(sender))
+        The ending of a name without a dot is the whole name.
+        """
+        if not ending.startswith("."):
+            return self._name(ending) is not None
+        domain = ending.lower().rstrip(".")[1:]
+        return not self._names.is_empty and (not domain or self._names.may_have_name_below(domain))
 
-    def has_recipient(self, recipient: bytes) -> bool:
-        """Return True if an entry is about a recipient in normal form, unless it only opts in."""
+    def may_have_sender(self, domain: bytes) -> bool:
+        """Return False if no entry is about a sender that was received with this domain after its last @."""
+        if not (domain.isascii() and rules.is_printable(domain.decode())):
+            return True
+        domain = domain.lower().rstrip(b".")
+        return self._senders.may_have_address_at(domain.decode()) or self.helped.may_have(domain)
+
+    def has_recipient(self, recipient: bytes, opted_in_only: bool) -> bool:
+        """Return True if the lists exempt a recipient in normal form, or enforce its wait."""
         opted = self._opts.find_address(recipient)
-        return bool((opted and opted[0] == rules.OPT_OUT) or self._recipients.find_address(recipient))
+        is_out = opted_in_only if opted is None else opted[0] == rules.OPT_OUT
+        return is_out or self._recipients.find_address(recipient) is not None
 
     def most_specific(self, query: ListQuery) -> list[ListEntry]:
         """Return the entry that counts for each part of a mail."""
@@ -288,9 +298,33 @@ class _Texts:
                 return self._literals[pattern]
         return self._find_wider(text or "<>", text.rpartition("@")[2] if "@" in text else "")
 
+    def may_have_name_below(self, domain: str) -> bool:
+        """Return False if `find_name` finds nothing for any name that has one more label than this domain."""
+        return domain in self._parents or self._may_have_wider(f".{domain}", domain)
+
+    def may_have_address_at(self, domain: str) -> bool:
+        """Return False if `find_address` finds nothing for any address at this domain."""
+        domains = self._address_domains
+        return domain in domains or "" in domains or self._may_have_wider(f"@{domain}", domain)
+
+    @cached_property
+    def _parents(self) -> set[str]:
+        return {name.partition(".")[2] for name in self._literals}
+
+    @cached_property
+    def _address_domains(self) -> set[str]:
+        """These are the domains of the literal addresses. That of an address such as `user@` is empty."""
+        return {address.rpartition("@")[2] for address in self._literals}
+
+    def _may_have_wider(self, ending: str, domain: str) -> bool:
+        return (self._set is not None and self._set.may_match(ending)) or self._find_domain(domain) is not None
+
     def _find_wider(self, text: str, domain: str) -> Row | None:
-        if self._set is not None and text.endswith(self._set.endings) and (expression := self._set.first(text)):
+        if self._set is not None and self._set.may_match(text) and (expression := self._set.first(text)):
             return self._expressions[expression]
+        return self._find_domain(domain)
+
+    def _find_domain(self, domain: str) -> Row | None:
         domains = self._domains
         while domain and domains:
             if domain in domains:

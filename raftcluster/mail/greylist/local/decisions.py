@@ -4,7 +4,7 @@ It makes them while the cluster does not answer (`on_unavailable = local`), or a
 
 The rules are the same as in the cluster. A triplet's record is the node's own, joined with the cluster's as far as the
 node has applied it (`records`). The time is that of `clock`, which also runs at a node that was started
-without a quorum. A decision is returned once it is on this node's disk; up to `GROUP` of them share a write. A
+without a quorum. A decision is returned once it is on this node's disk, and many share one write. A
 repetition in the same SMTP transaction gets the same answer.
 
 When the cluster decides again, the node's records are merged into its tables in bounded commands
@@ -22,7 +22,7 @@ import logging
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from itertools import chain, islice
 from queue import SimpleQueue
 from struct import error as cut_short
@@ -53,9 +53,9 @@ log = logging.getLogger("raftcluster.greylist")
 KEPT_MAX: Final = 1_000_000
 """The node keeps at most this many records, about 500 MB. Further new triplets are deferred and not stored."""
 GROUP: Final = 256
-"""Up to this many decisions share one write to the disk."""
+"""A list has at most this many checks. Lists share one write to the disk until they have this many together."""
 WAITING_MAX: Final = 10_000
-"""At most this many jobs wait for the thread. Further mail is deferred at once."""
+"""If this many checks wait for the thread, further mail is deferred at once."""
 RETRY_SECONDS: Final = 1.0
 """This much time passes between two attempts to merge."""
 WANTED_SECONDS: Final = 0.05
@@ -70,11 +70,12 @@ REPEATED_MAX: Final = 10_000
 STORE_ERRORS: Final = (Unavailable, OutcomeUnknown, Refusal)
 """Errors of the node and of its own store, whatever the request."""
 
-OnDecided = Callable[[CheckOutcome | SettingsRevision | None], None]
-"""A callback that receives the outcome of a check, and must not block.
+LocalOutcome = CheckOutcome | None
+"""The outcome of a check is None if the node cannot decide, because its disk or its table is full."""
+OnDecided = Callable[[Sequence[LocalOutcome] | SettingsRevision], None]
+"""A callback that receives the outcomes of a list of checks, and must not block.
 
-It receives the settings in force instead if the check was made under older ones, and None if the node cannot decide
-because its disk or its table is full.
+It receives the settings in force instead if the checks were made under older ones.
 """
 OnMerged = Callable[[RaftclusterError | None], None]
 """Receives None once the cluster has the triplet's record, or an error. Must not block."""
@@ -83,7 +84,8 @@ _Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | 
 
 
 class _Decide(NamedTuple):
-    request: CheckRequest
+    size: int
+    make_request: Callable[[int], CheckRequest]
     on_decided: OnDecided
 
 
@@ -120,13 +122,15 @@ class LocalDecisions(Background):
         """Maps each merge command to the table whose rows it merges, in the order of merging."""
         self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch] = SimpleQueue()
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._queued_checks = 0
+        """This many checks are in the jobs. The lock guards the number."""
         self._troubles = QuietLog(log)
         # Only the background thread uses the following attributes.
         self._is_merging = False
         self._awaited_merges: list[_MergeFirst] = []
         """Checks wait for these triplets, so they are merged first."""
-        self._recent_outcomes: OrderedDict[bytes | None, CheckOutcome] = OrderedDict()
-        """The outcomes of recent checks, by request id."""
+        self._recent_outcomes: OrderedDict[Hashable, CheckOutcome] = OrderedDict()
+        """The outcomes of recent checks, by `CheckRequest.name`."""
         self._time = ClockReading(now=0, certain=0)
         """The clock at the last look at the cluster's tables."""
         if rows.begun:
@@ -136,10 +140,14 @@ class LocalDecisions(Background):
         """Return the number of records that are not merged yet. Raises `Unavailable` when the node is closed."""
         return len(self._records)
 
-    def decide(self, request: CheckRequest, on_decided: OnDecided) -> None:
-        """Decide about a request. `on_decided` is called once, on the background thread or before this returns."""
-        if not self._start(_Decide(request, on_decided)):
-            on_decided(None)
+    def decide(self, size: int, make_request: Callable[[int], CheckRequest], on_decided: OnDecided) -> None:
+        """Decide about a list of `size` checks under one revision of the settings.
+
+        The background thread gets each check from `make_request`, by its index, because the caller may be the tick
+        thread. `on_decided` is called once, on the background thread or before this returns.
+        """
+        if not self._start(_Decide(size, make_request, on_decided)):
+            on_decided([None] * size)
 
     @property
     def may_have_records(self) -> bool:
@@ -190,7 +198,7 @@ class LocalDecisions(Background):
     def _start(self, job: _Decide | _MergeFirst | None = None) -> bool:
         """Queue a job, and start the thread if necessary. Return False if that is impossible."""
         with self._lock:
-            if self._closed.is_set() or self._jobs.qsize() >= WAITING_MAX:
+            if self._closed.is_set() or self._queued_checks >= WAITING_MAX:
                 return False
             try:
                 self.start()
@@ -198,6 +206,7 @@ class LocalDecisions(Background):
                 self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
                 return False
             if job is not None:
+                self._queued_checks += _checks_in(job)
                 self._queue(job)
             return True
 
@@ -208,12 +217,12 @@ class LocalDecisions(Background):
     # --- on the background thread
 
     def _step(self) -> float:
-        requests, has_merge_failed = self._take_jobs()
+        lists, has_merge_failed = self._take_jobs()
         if late := [each for each in self._awaited_merges if each.end <= time.monotonic()]:
             text = "the cluster has not taken what this node decided alone in time"
             self._resume_checks(late, Unavailable(text, subject=NAME))
-        added = self._decide(requests) if requests else 0
-        if not self._is_merging and (self._awaited_merges or not (requests or has_merge_failed)):
+        added = self._decide(lists) if lists else 0
+        if not self._is_merging and (self._awaited_merges or not (lists or has_merge_failed)):
             self._merge()
         else:
             self._remove_expired(2 * added)
@@ -221,24 +230,29 @@ class LocalDecisions(Background):
 
     def _finish(self) -> None:
         while not self._jobs.empty():
-            requests, _ = self._take_jobs()
-            if requests:
-                self._decide(requests)
+            lists, _ = self._take_jobs()
+            if lists:
+                self._decide(lists)
         self._resume_checks(self._awaited_merges, Unavailable("the node is closed", subject=self._host.name))
 
     def _take_jobs(self) -> tuple[list[_Decide], bool]:
-        """Take queued jobs until there are `GROUP` requests. Return those, and whether a merge has failed."""
-        requests: list[_Decide] = []
+        """Take queued jobs until they have `GROUP` checks. Return those to decide, and whether a merge has failed."""
+        lists: list[_Decide] = []
+        checks = 0
         has_merge_failed = False
-        while len(requests) < GROUP and not self._jobs.empty():
+        while checks < GROUP and not self._jobs.empty():
             job = self._jobs.get()
-            if isinstance(job, _Decide):
-                requests.append(job)
-            elif isinstance(job, _MergeFirst):
-                self._prioritize_merge(job)
-            else:
+            if isinstance(job, _Batch):
                 has_merge_failed = self._on_merge_result(job)
-        return requests, has_merge_failed
+                continue
+            with self._lock:
+                self._queued_checks -= _checks_in(job)
+            if isinstance(job, _Decide):
+                lists.append(job)
+                checks += job.size
+            else:
+                self._prioritize_merge(job)
+        return lists, has_merge_failed
 
     def _idle_seconds(self) -> float:
         if self._awaited_merges:
@@ -258,13 +272,13 @@ class LocalDecisions(Background):
         job.on_merged(None)
 
     def _decide(self, jobs: list[_Decide]) -> int:
-        """Decide about a group of requests, write their records, then answer. Returns the number of new records."""
-        answers: list[CheckOutcome | SettingsRevision | None] = [None] * len(jobs)
-        requests = [job.request for job in jobs]
+        """Decide about lists of checks, write their records, then answer. Returns the number of new records."""
+        answers: list[Sequence[LocalOutcome] | SettingsRevision] = [[None] * job.size for job in jobs]
         added = 0
         try:
-            group = _Group(self._look_up(requests))
-            decided = [self._decide_one(request, group) for request in requests]
+            lists = [list(map(job.make_request, range(job.size))) for job in jobs]
+            group = _Group(self._look_up(list(chain.from_iterable(lists))))
+            decided = [self._decide_list(requests, group) for requests in lists]
             before = len(self._records.keys)
             self._write({self._records: group.records, self._clients: group.clients, self._aliases: group.aliases})
             added = len(self._records.keys) - before
@@ -315,13 +329,14 @@ class LocalDecisions(Background):
         for table, values in changes.items():
             table.keys.update(dict.fromkeys(values))
 
-    def _decide_one(self, request: CheckRequest, group: _Group) -> CheckOutcome | SettingsRevision | None:
-        applied = group.applied
-        current = request.current
+    def _decide_list(self, requests: list[CheckRequest], group: _Group) -> Sequence[LocalOutcome] | SettingsRevision:
+        if requests[0].current.revision < group.applied.current.revision:
+            return group.applied.current
+        return [self._decide_one(request, group) for request in requests]
+
+    def _decide_one(self, request: CheckRequest, group: _Group) -> LocalOutcome:
         key = request.key
-        if current.revision < applied.current.revision:
-            return applied.current
-        outcome = group.outcomes.get(request.id) or self._recent_outcomes.get(request.id)
+        outcome = group.outcomes.get(request.name) or self._recent_outcomes.get(request.name)
         if outcome is not None:
             return outcome
         if self._serve_client(request, group):
@@ -330,8 +345,8 @@ class LocalDecisions(Background):
             return None
         else:
             outcome = self._decide_triplet(request, group)
-        if request.id is not None:
-            group.outcomes[request.id] = outcome
+        if request.name is not None:
+            group.outcomes[request.name] = outcome
         return outcome
 
     def _decide_triplet(self, request: CheckRequest, group: _Group) -> CheckOutcome:
@@ -466,6 +481,10 @@ class LocalDecisions(Background):
             self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
 
 
+def _checks_in(job: _Decide | _MergeFirst) -> int:
+    return job.size if isinstance(job, _Decide) else 1
+
+
 def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> list[Value]:
     if isinstance(value, LocalRecord):
         return [value.began, value.record.pack()]
@@ -480,8 +499,8 @@ class _Group:
         self.records: dict[bytes, LocalRecord] = {}
         self.clients: dict[bytes, ClientRecord] = {}
         self.aliases: dict[bytes, LocalAlias] = {}
-        self.outcomes: dict[bytes | None, CheckOutcome] = {}
-        """The outcomes of the group's checks, by request id."""
+        self.outcomes: dict[Hashable, CheckOutcome] = {}
+        """The outcomes of the group's checks, by `CheckRequest.name`."""
 
     def client(self, key: bytes) -> tuple[int, ClientRecord | None]:
         """Return the time since which the node has counted the client by itself, and the client's record."""

@@ -80,11 +80,7 @@ class Mail(NamedTuple):
     helo: str = ""
     """The name that the client gave in HELO."""
     pool: str = ""
-    """The domain whose SPF record has the client. Only the node sets it; a caller that does is rejected.
-
-    All hosts of that domain may retry this mail. If the node repeats a deferred check with a pool and with `spf_pass`,
-    the triplet passes.
-    """
+    """This field must stay empty. The node finds a mail's SPF pool by itself, and rejects a mail that names one."""
 
 
 def command(

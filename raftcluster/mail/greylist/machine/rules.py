@@ -191,10 +191,15 @@ def _normal_local(local: bytes) -> bytes:
         return local
     if local.count(b"="):  # This is quicker than `in`, which first tries to read its operand as a number.
         local = _BATV.sub(b"", local)
-        local = _SRS0.sub(rb"srs:\1=\2", local)
-        local = _SRS1.sub(rb"srs:\1=\2=\3", local)
+        local = _SRS0.sub(_without_hashes, local)
+        local = _SRS1.sub(_without_hashes, local)
     local = local.partition(b"+")[0] or local
     return local if local.isdigit() else _NUMBER.sub(b"#", local)
+
+
+def _without_hashes(srs: re.Match[bytes]) -> bytes:
+    """Return the normal form of an SRS address. A template would cost more, even where nothing matches."""
+    return b"srs:" + b"=".join(srs.groups())
 
 
 def _masked4(address: IPv4Address, prefix: int) -> bytes:

@@ -365,7 +365,7 @@ class SettingsRevision:
     """The settings of one revision, and what every check needs of them. Immutable once it is shared."""
 
     has_aliases = False
-    """True if checks may carry aliases. Only the decider's copy of the settings has this and `former_widths` set."""
+    """True if checks may carry aliases. Only the copy in `KnownSettings` has this and `former_widths` set."""
     former_widths: tuple[tuple[int, int], ...] = ()
     """Other values of `network4` and `network6` under which records may be stored."""
 
@@ -379,8 +379,6 @@ class SettingsRevision:
         self.auto_allow = settings.auto_allow
         self.replicate = settings.replicate
         self.opted_in_only = settings.recipients == "opted-in"
-        self.is_selective = self.opted_in_only or settings.clients == "suspicious"
-        """Mail may be exempt although no list names it."""
         self.counts_clients = settings.auto_allow > 0 and not settings.replicate
         """This node counts the passes of clients by itself."""
 

@@ -17,7 +17,6 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.decider import Decider
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
@@ -31,6 +30,7 @@ from raftcluster.mail.greylist.machine.rules import (
     to_bytes,
 )
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
+from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.signatures import Outgoing
 
 log = logging.getLogger("raftcluster.greylist")
@@ -50,9 +50,9 @@ class Correspondents:
     A correspondent expires one `life` after the last mail to it. Every method may be called from any thread.
     """
 
-    def __init__(self, host: Host, decider: Decider) -> None:
+    def __init__(self, host: Host, settings: KnownSettings) -> None:
         self._host = host
-        self._decider = decider
+        self._settings = settings
 
     @draws_one_id
     def add(self, mails: Outgoing) -> int:
@@ -71,7 +71,7 @@ class Correspondents:
             Rejected: The setting `correspondents` is off, or `mails` is no list of such pairs.
             Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. A repetition is harmless.
         """
-        settings = self._decider.read("local").settings
+        settings = self._settings.read("local").settings
         if not settings.correspondents:
             remedy = "raftcluster greylist settings correspondents=on"
             raise Rejected("correspondents are turned off", subject="correspondents", remedy=remedy)
@@ -95,7 +95,7 @@ class Correspondents:
             recipient: The envelope recipient, who becomes the correspondent.
         """
         try:
-            settings = self._decider.fresh_settings().settings
+            settings = self._settings.fresh().settings
             if settings.correspondents and (rows := self._rows([(sender, recipient)], settings.privacy)):
                 self._host.submit(NAME, ["merge", rows], _on_result)
         except RaftclusterError as error:

@@ -20,8 +20,8 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.decider import Decider
-from raftcluster.mail.greylist.dns_checks import DnsChecks, spf_pool, spf_sender
+from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
+from raftcluster.mail.greylist.dns.rules import spf_pool
 from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.index import ALLOWED
@@ -33,7 +33,8 @@ from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, key_of, pack_triplet
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.records.wait_states import ends_with_deferral, with_ended_wait
-from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.request import CheckRequest, Findings
+from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 MAX_PASSES: Final = 10_000
@@ -68,11 +69,11 @@ class _LookUp(NamedTuple):
 class WaitEndings(Background):
     """Takes all verdicts of this node. Any thread may call it."""
 
-    def __init__(self, host: Host, decider: Decider, lists: GreylistLists, dns: DnsChecks | None) -> None:
+    def __init__(self, host: Host, settings: KnownSettings, lists: GreylistLists, dns: DnsChecks | None) -> None:
         super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)
         self._host = host
         self._node = node_label(host.id)
-        self._decider = decider
+        self._settings = settings
         self._lists = lists
         self._dns = dns
         self._queue: deque[_Pass] = deque(maxlen=MAX_PASSES)
@@ -101,7 +102,7 @@ class WaitEndings(Background):
         return len(passes) / PASSES_PER_SECOND
 
     def _record(self, passes: list[_Pass]) -> None:
-        current = self._decider.fresh_settings()
+        current = self._settings.fresh()
         if not current.replicate:
             return
         look_ups = []
@@ -114,15 +115,15 @@ class WaitEndings(Background):
     def _prepare(self, current: SettingsRevision, passed: _Pass) -> _LookUp:
         """Do the part of the work that needs no tables, and so can stay off the tick thread."""
         mail = passed.mail
-        make_request = partial(CheckRequest, self._host.id, self._node, current)
+        make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
         # SPF was not asked about most of this mail. To assume its pool is harmless, since an ending changes no verdict.
-        request = make_request(mail._replace(pool=spf_sender(mail)[1].lower(), spf_pass=False))
+        request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
         helped = self._lists.index().helped
         networks = helped.networks(request.sender)
         if networks and passed.reason == ALLOWED:
             pool = self._confirmed_pool(current, mail)
             if pool or helped.has_client(request.sender, mail.client) or not suspicion(mail.client_name, mail.client):
-                return _LookUp(make_request(mail._replace(pool=pool, spf_pass=False)), passed.at, networks, True)
+                return _LookUp(make_request(Findings(pool=pool)), passed.at, networks, True)
         return _LookUp(request, passed.at, networks, False)
 
     def _confirmed_pool(self, current: SettingsRevision, mail: Mail) -> str:

@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
 from raftcluster.mail.greylist.brief_reads import BriefReads
+from raftcluster.mail.greylist.machine.check import CLIENT, FLAGS_AT, HASHED, HEAD, SERVED
 from raftcluster.mail.greylist.machine.clients import client_key, read_allowed
+from raftcluster.mail.greylist.machine.rules import KEY_BYTES, network_in
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 LOOK_SECONDS: Final = 1.0
@@ -40,11 +44,6 @@ class AllowedClients:
         self._next_read_at = -LATE_SECONDS
         """The moment of `time.monotonic()` from which the table may be read again."""
         host.on_apply(machine, self._on_apply)
-
-    @property
-    def due(self) -> bool:
-        """True if `refresh` should be called after a check."""
-        return self._is_stale and time.monotonic() >= self._next_read_at
 
     @property
     def late(self) -> bool:
@@ -83,10 +82,23 @@ class AllowedClients:
     def allow(self, network: bytes) -> bool:
         return bool(self._keys) and client_key(network) in self._keys
 
-    def drop(self, network: bytes) -> None:
-        """Drop a client that the state machine did not allow."""
-        with self._lock:
-            self._keys.discard(client_key(network))
+    def note_results(self, commands: Sequence[bytes], results: Sequence[Value]) -> None:
+        """Drop the clients that the state machine has not allowed, and read new ones if that is due.
+
+        The tick thread calls this, so the read does not wait.
+        """
+        if self._keys:
+            for command, result in zip(commands, results, strict=True):
+                if command[FLAGS_AT] & CLIENT and type(result) is bytes and result[0] != SERVED:
+                    with self._lock:
+                        self._keys.discard(_client_key_in(command))
+        if self._is_stale and time.monotonic() >= self._next_read_at:
+            self.refresh()
 
     def _on_apply(self, index: int) -> None:
         self._is_stale = True
+
+
+def _client_key_in(command: bytes) -> bytes:
+    rest = command[HEAD.size :]
+    return rest[:KEY_BYTES] if command[FLAGS_AT] & HASHED else client_key(network_in(rest))

@@ -22,6 +22,13 @@ RESERVE_SECONDS: Final = 0.12
 """A check gives up on the node this much earlier, and on the cluster earlier by as much again."""
 POLL_INTERVAL: Final = 0.05
 """While checks are under way, the watch looks for overdue ones at this interval, in seconds."""
+LEAST_SECONDS: Final = 0.001
+"""A call whose time is already over gets this deadline, so that the node itself reports the timeout."""
+
+
+def seconds_until(end: float) -> float:
+    """Return the seconds that are left until `end`, as the deadline for a call."""
+    return max(LEAST_SECONDS, end - time.monotonic())
 
 
 def node_seconds(deadline: float) -> float:

@@ -1,0 +1,149 @@
+"""What a check asks DNS about a mail, and what the node can tell it without asking."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from queue import SimpleQueue
+from typing import Final
+
+from raftcluster.mail.greylist import limits
+from raftcluster.mail.greylist.dns.facts import ClientAddress, DnsFacts, DnsQuestion, SpfResult
+from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_address, packed_address
+from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent, spf_pool
+from raftcluster.mail.greylist.dns.service import Lookups
+from raftcluster.mail.greylist.envelope.idn import to_ascii_domain
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
+from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
+from raftcluster.mail.text import cut
+
+SPF_REPEATED: Final = 10_000
+"""At least this many SMTP transactions are remembered as checked twice. A transaction lasts only seconds."""
+
+_CLIENTS_KEPT: Final = 16_384
+_POOLS_KEPT: Final = 4_096
+_SPF_OPEN: Final = Findings(is_spf_open=True)
+
+
+class DnsChecks:
+    """Words the questions of checks to DNS. Any thread may call it."""
+
+    def __init__(self, lookups: Lookups) -> None:
+        self.lookups = lookups
+        self._after_pass: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], Findings]] | None = None
+        """These are the settings that were used last, and a cached `_findings_after_pass` for them."""
+        self._repeated = (set[int](), set[int]())
+        """Hashes of the SMTP instances that took a second command, in two sets of which the first is the newer.
+
+        If such an instance is checked again, its first request id still stands for the deferral, so it has to take the
+        same steps.
+        """
+
+    def findings(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[Findings]:
+        """Return for each valid mail its SPF pool, or that SPF is open, by the compiled records. This never waits."""
+        if current.settings.spf == "off":
+            return [NO_FINDINGS] * len(mails)
+        cached = self._after_pass
+        if cached is None or cached[0] is not current:
+            after_pass = partial(_findings_after_pass, self.lookups.nameservers, current)
+            cached = self._after_pass = (current, lru_cache(maxsize=_CLIENTS_KEPT)(after_pass))
+        known_spf = self.lookups.known_spf
+        (newer, older) = self._repeated
+        found = []
+        for mail in mails:
+            findings = NO_FINDINGS
+            try:
+                if domain := spf_sender(mail)[1]:
+                    spf = known_spf(domain, packed_address(mail.client))
+                    if spf is None:
+                        findings = _SPF_OPEN
+                    elif spf.result == "pass":
+                        instance = hash(mail.instance)
+                        is_open = mail.spf_pass or instance in newer or instance in older
+                        findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
+            except (OSError, ValueError, TypeError, AttributeError):  # The client has a zone, or a field an odd type.
+                findings = _SPF_OPEN
+            found.append(findings)
+        return found
+
+    def note_repetition(self, mail: Mail) -> None:
+        """Remember that a deferred mail gets a second command."""
+        if mail.instance:
+            newer = self._repeated[0]
+            newer.add(hash(mail.instance))
+            if len(newer) >= SPF_REPEATED:
+                self._repeated = (set(), newer)
+
+    def question_about_sender(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
+        """Return the question whose answer may show that the sender is forged, if there is one."""
+        return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
+
+    def question_about_client(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
+        """Return the question whose answer may show that a block list has the client, if there is one."""
+        return self._question(settings, mail, spf=False, dnsbl=True) if settings.dnsbl else None
+
+    def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
+        """Return the question whose answer may shorten the wait, if there is one."""
+        return self._question(settings, mail, spf=True, dnsbl=True)
+
+    def facts(self, question: DnsQuestion) -> DnsFacts:
+        """Wait for the answers as long as a check does."""
+        answers: SimpleQueue[DnsFacts] = SimpleQueue()
+        self.lookups.ask(question, limits.DNS_WAIT_SECONDS, answers.put)
+        return answers.get()
+
+    def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
+        """Return the question for the wanted look-ups, or None if it cannot be asked.
+
+        If both are wanted, the block lists are asked only if SPF can be looked up.
+        """
+        nameservers = self.lookups.nameservers
+        local, domain = spf_sender(mail) if spf and settings.spf != "off" else ("", "")
+        zones = settings.dnsbl_zones() if dnsbl else []
+        if not (domain and nameservers.may_ask_for(domain) if spf else zones):
+            return None
+        client = _client_to_ask_about(nameservers, mail.client)
+        return None if client is None else DnsQuestion(client, domain and f"{local}@{domain}", cut(mail.helo), zones)
+
+
+def _findings_after_pass(
+    nameservers: Nameservers, current: SettingsRevision, client: str, name: str | None, spf: SpfResult
+) -> Findings:
+    """Return the findings about a client that passes SPF.
+
+    They leave SPF open wherever the review of a deferral could do more than give the mail its pool.
+    """
+    settings = current.settings
+    mail = Mail(client, name, "", "", None)
+    facts = DnsFacts(spf)
+    if not nameservers.addresses and _client_to_ask_about(nameservers, client) is None:
+        return NO_FINDINGS
+    if settings.dnsbl or is_exempt(settings, mail, facts):
+        return _SPF_OPEN
+    if current.has_aliases and settings.pools and (pool := spf_pool(mail, facts)):
+        return _in_pool(pool)
+    return _SPF_OPEN if may_be_correspondent(settings, mail, facts) else NO_FINDINGS
+
+
+@lru_cache(maxsize=_POOLS_KEPT)
+def _in_pool(pool: str) -> Findings:
+    """Return the findings that all clients of a pool share."""
+    return Findings(pool=pool)
+
+
+@lru_cache(maxsize=4_096)
+def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress | None:
+    address = client_address(client)
+    return address if nameservers.may_ask_about(address) else None
+
+
+def spf_sender(mail: Mail) -> tuple[str, str]:
+    """Return the local part and the ASCII domain of the address that SPF checks (RFC 7208, 2.4).
+
+    Both are empty if the address has no domain.
+    """
+    sender = mail.sender if isinstance(mail.sender, str) else mail.sender.decode("utf-8", "replace")
+    local, at, domain = (f"postmaster@{cut(mail.helo)}" if sender in ("", "<>") else sender).rpartition("@")
+    domain = domain.rstrip(".")
+    return (local, to_ascii_domain(domain)) if at and "." in domain and domain[0] != "[" else ("", "")

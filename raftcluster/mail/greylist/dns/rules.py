@@ -1,0 +1,55 @@
+"""What the answers of DNS mean for a mail. These functions look nothing up.
+
+An SPF pass does not exempt mail by default, because spam domains publish SPF records, too.
+"""
+
+from __future__ import annotations
+
+from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.envelope.client_names import is_access_line, is_rented_host
+from raftcluster.mail.greylist.exempt.built_in import is_provider_record, suspicion
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import Settings
+
+
+def objection(facts: DnsFacts) -> str:
+    """Return the reason to distrust a client, or an empty text."""
+    if facts.listed_by:
+        return f"{facts.listed_by} lists the client"
+    if facts.spf.result in ("fail", "softfail"):
+        return f"the sender may be forged (SPF {facts.spf.result})"
+    return ""
+
+
+def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
+    """Return True if SPF lets the mail pass at once."""
+    if not settings.skip_spf or facts.listed_by:
+        return False
+    if settings.exempt_providers and any(map(is_provider_record, facts.spf.domains)):
+        return True
+    return settings.spf == "exempt" and bool(spf_pool(mail, facts))
+
+
+def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
+    """Return True if SPF vouches for a client whose name has kept it from passing as a correspondent.
+
+    A bot gains nothing here by an SPF record of its own.
+    """
+    is_vouched = facts.spf.result == "pass" and not facts.listed_by
+    return (
+        is_vouched and settings.correspondents and bool(mail.client_name and suspicion(mail.client_name, mail.client))
+    )
+
+
+def spf_pool(mail: Mail, facts: DnsFacts) -> str:
+    """Return the sender's domain if the client is one of its mail servers, and otherwise an empty text.
+
+    A spam domain can list its bots in its SPF record. They do not count as servers, because they are on access lines,
+    or have no name of their own and are scattered over many networks.
+    """
+    named_as = facts.spf.named_as
+    name = mail.client_name
+    if not named_as or facts.listed_by or is_access_line(name):
+        return ""
+    is_server = named_as == "range" or is_rented_host(name) or not suspicion(name, mail.client)
+    return facts.spf.domains[0] if is_server else ""

@@ -1,0 +1,112 @@
+"""Answers `Greylist.explain`: it makes a dry run, and adds to its verdict what the lists and DNS have said."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from raftcluster.codec import Value
+from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.host import Consistency, Host
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.dns.checks import DnsChecks
+from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.exempt.built_in import UNSUSPICIOUS, suspicion
+from raftcluster.mail.greylist.explain.dry_run import DryRun
+from raftcluster.mail.greylist.explain.explanation import as_exempt, explain
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.index import ALLOWED, SILENT
+from raftcluster.mail.greylist.local.clock import LocalClock
+from raftcluster.mail.greylist.local.decisions import LocalDecisions
+from raftcluster.mail.greylist.local.records import Own
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.machine.rules import PASS
+from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.training import with_training_window
+from raftcluster.mail.greylist.reply import to_reply
+from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.settings.known import KnownSettings
+from raftcluster.mail.greylist.stages.allowed_clients import AllowedClients
+from raftcluster.mail.greylist.stages.stage1_screen import Screen, valid_recipient
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
+from raftcluster.mail.greylist.stages.verdicts import Verdicts
+
+
+@dataclass(frozen=True, kw_only=True)
+class Explainer:
+    """Explains verdicts with the same parts that make a node's checks. Any thread may call it."""
+
+    host: Host
+    gate: FeatureGate
+    settings: KnownSettings
+    lists: GreylistLists
+    allowed_clients: AllowedClients
+    screen: Screen
+    packer: Packer
+    verdicts: Verdicts
+    dns: DnsChecks | None
+    local: LocalDecisions | None
+    clock: LocalClock
+    troubles: Callable[[], Mapping[str, str]]
+    """This returns the texts of the alarms about DNS."""
+
+    def explain(self, mail: Mail, consistency: Consistency) -> dict[str, Value]:
+        """Return the result of `Greylist.explain`."""
+        current = self.settings.read("local")
+        settings = current.settings
+        self.allowed_clients.refresh()
+        valid_recipient(mail)
+        ruling = self.lists.ruling(*mail[:4], current.opted_in_only, consistency)
+        read = partial(self._read_records, consistency)
+        dry_run = DryRun(self.screen, self.packer, self.dns, read)
+        outcome = dry_run.run(current, mail)
+        if isinstance(outcome, str):
+            explanation = as_exempt(read(self.packer.request(current, mail)), outcome)
+        else:
+            explanation = outcome
+
+        # The verdict is final here. The rest only describes it.
+        facts = dry_run.facts[-1] if dry_run.facts else self._facts_behind(settings, mail, explanation)
+        if (entry := ruling.entry) is not None:
+            explanation["text"] += f" (entry: {entry.effect} {entry.kind} {entry.pattern})"
+        remark = dry_run.objection()
+        if not remark and explanation["seconds_left"] and settings.clients == "suspicious":
+            remark = suspicion(mail.client_name, mail.client)
+        if remark:
+            explanation["text"] += f"; not exempt: {remark}"
+        if not dry_run.is_exempt_at_once or outcome == UNSUSPICIOUS:
+            explanation["text"] = "; ".join((explanation["text"], *self.troubles().values()))
+        lists = SILENT if ruling.rule == ALLOWED and explanation["rule"] != ALLOWED else ruling.rule
+        is_deferred = explanation["action"] != PASS
+        reply = to_reply(settings.text, explanation["seconds_left"], mail.recipient) if is_deferred else ""
+        return {**explanation, "lists": lists, "spf": facts.spf.result, "reply": reply}
+
+    def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
+        """Return what DNS says about a deferred mail whose check needs no look-up, because its SPF result is known."""
+        if self.dns is None or not explanation["seconds_left"]:
+            return DnsFacts()
+        question = self.dns.question_after_deferral(settings, mail)
+        return DnsFacts() if question is None else self.dns.facts(question)
+
+    def _read_records(self, consistency: Consistency, request: CheckRequest) -> dict[str, Value]:
+        """Return the explanation that follows from the records alone."""
+        current = request.current
+        own = Own()
+        if self.local is not None:
+            self.local.find_allowed_network(request)
+            own = self.local.find(request)
+
+        def read(tables: ReadTables, cluster_time: int) -> dict[str, Value]:
+            now = self.clock.read(cluster_time).now
+            if not current.replicate:
+                return explain(request, own, tables, now)
+            if not self.gate.is_hidden("greylist rule", "training-window"):
+                tables = with_training_window(tables, now, current)
+            return explain(request, Own(), tables, now)
+
+        explanation = self.host.query(NAME, read, consistency=consistency)
+        explanation["degraded_here"] = self.verdicts.degraded_of(request.key)
+        explanation["alone_first_seen_ms"] = None if own.record is None else own.record.record.first
+        return explanation

@@ -1,0 +1,104 @@
+"""The settings under which this node makes its checks.
+
+A check must not wait for a read of the settings, so the node keeps them in memory. Each command names their revision,
+and the state machine answers one of an older revision with the present settings. Exempt mail has no command, so the
+settings are also read again if no answer has confirmed them for a second.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.internal import limits
+from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.host import Consistency, Host
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.brief_reads import BriefReads
+from raftcluster.mail.greylist.machine import aliases
+from raftcluster.mail.greylist.machine.machine import NAME, read_former_widths, read_settings
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
+
+FRESH_SECONDS: Final = 1.0
+"""Settings that were neither read nor confirmed for this long are read again before the next check."""
+
+
+class KnownSettings:
+    """Keeps the newest settings that this node has seen. Any thread may call it."""
+
+    def __init__(self, host: Host, gate: FeatureGate, brief_reads: BriefReads) -> None:
+        self._host = host
+        self._gate = gate
+        self._brief_reads = brief_reads
+        self._stale_at = 0.0
+        """The settings are stale after this moment of `time.monotonic()`."""
+        self.known: SettingsRevision | None = None
+        """These are the newest settings, or None until they are first read."""
+        host.on_apply("cluster", self._on_cluster_changed)
+
+    def fresh(self) -> SettingsRevision:
+        """Return the settings for a check. If they are stale, this waits briefly for the tick thread."""
+        if self.known is None:
+            return self.refresh()
+        return self.refresh(is_brief=True) if time.monotonic() > self._stale_at else self.known
+
+    @property
+    def due(self) -> bool:
+        """True if `fresh` would read."""
+        return self.known is None or time.monotonic() > self._stale_at
+
+    def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
+        """Read the settings from the tables. Raises one of `CANNOT_DECIDE`."""
+        return self._host.query(
+            NAME,
+            lambda tables, _: self._complete(read_settings(tables), tables),
+            consistency=consistency,
+            deadline=deadline,
+        )
+
+    def refresh(self, *, is_brief: bool = False) -> SettingsRevision:
+        """Read the settings from this node's tables. If that fails, return the last known ones, or the defaults."""
+        self._stale_at = time.monotonic() + FRESH_SECONDS
+        try:
+            return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
+        except CANNOT_DECIDE:
+            return self.known or SettingsRevision(0, {})
+
+    def confirm(self, current: SettingsRevision) -> None:
+        """Note that the cluster has just decided a check under these settings, which shows that they are in force."""
+        if current is self.known:
+            self._stale_at = time.monotonic() + FRESH_SECONDS
+
+    def adopt(self, revision: int, changes: Mapping[str, Value]) -> SettingsRevision:
+        """Take the newer settings with which a check was answered, and return them."""
+        if (known := self.known) is not None and known.revision == revision:
+            return known
+        current = SettingsRevision(revision, changes)
+        try:
+            return self._host.query(NAME, lambda tables, _: self._complete(current, tables))
+        except CANNOT_DECIDE:
+            return current
+
+    def _complete(self, current: SettingsRevision, tables: ReadTables) -> SettingsRevision:
+        """Return a copy of the settings with all that requests need. The tick thread calls this.
+
+        The copy becomes `known`, unless the known settings are newer.
+        """
+        known = self.known
+        has_aliases = self._gate.is_enabled(aliases.FEATURE)
+        if known is not None and (known.revision, known.has_aliases) == (current.revision, has_aliases):
+            return known
+        current = SettingsRevision(current.revision, current.changes)
+        current.has_aliases = has_aliases
+        current.former_widths = read_former_widths(tables, current.settings)
+        if known is None or known.revision <= current.revision:
+            self.known = current
+        return current
+
+    def _on_cluster_changed(self, index: int) -> None:
+        if self.known is not None and not self.known.has_aliases:
+            self.refresh()  # This runs on the tick thread, so the read does not wait.

@@ -1,0 +1,131 @@
+"""Joins single checks into batches, between stages 2 and 3.
+
+Each caller has screened and packed its mail on its own thread. The checks that gather until the next turn of the tick
+thread then share one operation in the log, and one pass through the later stages.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal import forks
+from raftcluster.internal.waiting.flags import Doorbell
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.stages.batch import MailBatch
+from raftcluster.mail.greylist.stages.overdue import OverdueWatch, cluster_seconds, node_seconds
+from raftcluster.mail.greylist.stages.pipeline import Pipeline
+from raftcluster.mail.greylist.stages.stage1_screen import SortedOut
+from raftcluster.mail.greylist.stages.stage5_answer import Answering, OnVerdict
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
+
+FLUSH_SECONDS: Final = 0.5
+"""If the tick thread has not started the collected checks after this long, the watch for overdue checks does."""
+STEP_SECONDS: Final = 0.02
+"""Single checks whose deadlines are within one step share a batch, and the deadline of the first."""
+
+_Group = tuple[SettingsRevision, str, float]
+"""Checks can share a batch if they have the same settings, the same source, and deadlines in the same step."""
+_Single = tuple[_Group, MailBatch, OnVerdict, float, float]
+"""A collected check has its group, its batch of one, its callback, the moment of its call, and its deadline."""
+
+
+class Collector:
+    """Starts single checks, and keeps their deadlines. Any thread may call it."""
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        answering: Answering,
+        watch: OverdueWatch,
+        call_soon: Callable[[Callable[[], None]], None],
+    ) -> None:
+        """`call_soon` runs work on the tick thread."""
+        self._pipeline = pipeline
+        self._answering = answering
+        self._watch = watch
+        self._call_soon = call_soon
+        self._forget_collected()
+        forks.on_fork(self, Collector._forget_collected)
+
+    def _forget_collected(self) -> None:
+        self._collected: deque[_Single] = deque()
+        self._bell = Doorbell(self._ask_for_flush)
+
+    def submit(
+        self, current: SettingsRevision, mail: Mail, callback: OnVerdict, source: str, began: float, deadline: float
+    ) -> None:
+        """Check a mail whose caller has been waiting since `began`, which is a moment of `time.monotonic()`.
+
+        Raises `Rejected` for an invalid mail, and `Forked` in a forked process. The callback is then not called.
+        """
+        batch, sorted_out = self._pipeline.prepare(current, (mail,))
+        if not sorted_out:
+            group = (current, source, (began + deadline) // STEP_SECONDS)
+            self._collected.append((group, batch, callback, began, deadline))
+            self._bell.ring()
+        elif isinstance(error := sorted_out[0], RaftclusterError):
+            raise error
+        else:
+            self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
+
+    def _ask_for_flush(self) -> None:
+        self._watch.add(self._flush, time.monotonic() + FLUSH_SECONDS)
+        try:
+            self._call_soon(self._flush)
+        except CANNOT_DECIDE:
+            self._flush()
+        except RaftclusterError:
+            self._forget_collected()
+            raise
+
+    def _flush(self) -> None:
+        """Start the collected checks. Several threads may do so at once if the tick thread hangs or has ended."""
+        self._watch.remove(self._flush)
+        self._bell.answer()
+        groups: defaultdict[_Group, list[_Single]] = defaultdict(list)
+        take = self._collected.popleft
+        for _ in range(len(self._collected)):
+            try:
+                single = take()
+            except IndexError:
+                break
+            groups[single[0]].append(single)
+        for (_, source, _), singles in groups.items():
+            _, batches, callbacks, starts, deadlines = zip(*singles, strict=True)
+            batch = _joined(batches)
+            self._start(batch, {}, batch.mails, callbacks, source, starts[0], deadlines[0])
+
+    def _start(
+        self,
+        batch: MailBatch,
+        sorted_out: SortedOut,
+        mails: Sequence[Mail],
+        callbacks: Sequence[OnVerdict],
+        source: str,
+        began: float,
+        deadline: float,
+    ) -> None:
+        watched = self._watch.mails(mails, partial(self._answering.answer_singles, callbacks, mails, source))
+        self._pipeline.start(batch, sorted_out, watched.put, began + cluster_seconds(deadline))
+        watched.watch_until(began + node_seconds(deadline))
+
+
+def _joined(singles: Sequence[MailBatch]) -> MailBatch:
+    """Return one batch for several packed batches of one mail each."""
+    if len(singles) == 1:
+        return singles[0]
+    return MailBatch(
+        singles[0].current,
+        range(len(singles)),
+        [each.mails[0] for each in singles],
+        [each.findings[0] for each in singles],
+        [each.commands[0] for each in singles],
+        [each.request_ids[0] for each in singles],
+        [each.inherited_keys[0] for each in singles],
+    )

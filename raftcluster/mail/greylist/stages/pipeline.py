@@ -1,0 +1,92 @@
+"""Joins the stages of a check.
+
+A caller takes two steps. `prepare` does all the work on what the senders have written, and changes nothing, so the
+caller can still give up. `start` sets the mails on their way, and does not wait for them.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from raftcluster.mail.greylist.dns.checks import DnsChecks
+from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
+from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch
+from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
+from raftcluster.mail.greylist.stages.stage4_review import Review
+from raftcluster.mail.greylist.verdict import Verdict
+
+
+class Pipeline:
+    """Takes mails through stages 1 to 4, and hands their answers to a callback of stage 5. Any thread may call it."""
+
+    def __init__(
+        self,
+        screen: Screen,
+        packer: Packer,
+        decider: Deciding,
+        dns: DnsChecks | None,
+        on_facts: Callable[[DnsFacts], None] = lambda facts: None,
+    ) -> None:
+        """`on_facts` is told each answer of DNS that a check uses."""
+        self._screen = screen
+        self._packer = packer
+        self._decider = decider
+        self._review = Review(dns, self._go_round, self._count_exempt, on_facts)
+        self._exempt: Counter[str] = Counter()
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+
+    def prepare(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
+        """Screen and pack the mails under these settings. Return the batch, and the mails that are not in it.
+
+        This may wait briefly for the tick thread, to read changed lists or allowed clients.
+        """
+        batch, sorted_out = self._screen.screen(current, mails)
+        if batch.mails:
+            self._packer.refresh(current)
+            self._packer.pack(batch)
+        return batch, sorted_out
+
+    def start(self, batch: MailBatch, sorted_out: SortedOut, on_answers: OnAnswers, end: float) -> None:
+        """Find the answer to each of the prepared mails by `end`, which is a moment of `time.monotonic()`.
+
+        `on_answers` gets each place once. It runs on any thread, possibly before this returns, and must not block.
+        """
+        if batch.mails:
+            batch.on_answers = on_answers
+            batch.end = end
+            self._decider.decide(batch, self._review.review)
+        answers: dict[int, Answer] = {}
+        for place, ruling in sorted_out.items():
+            if isinstance(ruling, ConditionalExemption):
+                self._review.settle(ruling, batch.current, partial(_answer_place, on_answers, place), end)
+            else:
+                answers[place] = ruling
+        if answers:
+            self._count_exempt([each for each in answers.values() if isinstance(each, Verdict)])
+            on_answers(list(answers), list(answers.values()))
+
+    def exempt_counts(self) -> dict[str, int]:
+        """Return how many mails were exempt since the start, by reason."""
+        with self._lock:
+            return dict(self._exempt)
+
+    def _go_round(self, batch: MailBatch) -> None:
+        """Take a batch from stage 4 back to stage 2."""
+        self._packer.pack(batch)
+        self._decider.decide(batch, self._review.review)
+
+    def _count_exempt(self, verdicts: Sequence[Verdict]) -> None:
+        with self._lock:
+            for verdict in verdicts:
+                self._exempt[verdict.reason] += 1
+
+
+def _answer_place(on_answers: OnAnswers, place: int, answer: Answer) -> None:
+    on_answers((place,), (answer,))

@@ -1,0 +1,263 @@
+"""Stage 1 sorts out the mail that needs no record. Each mail is one of four kinds:
+
+* It is *invalid*, and is answered with `Rejected`.
+* It is *exempt*, and passes with a reason. `Rules.rule` has the order of the reasons.
+* It is exempt unless DNS objects. That is a `ConditionalExemption`, which stage 4 settles.
+* It is *to be decided*, and joins the batch, with what this node already knows about it.
+
+No rule concerns most mail. The `Sieve` finds the rest, so that only those mails are looked at one by one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Final, NamedTuple
+
+from raftcluster.errors import Rejected
+from raftcluster.mail.greylist.dns.checks import DnsChecks
+from raftcluster.mail.greylist.dns.facts import DnsQuestion
+from raftcluster.mail.greylist.dns.nameservers import packed_address
+from raftcluster.mail.greylist.envelope.addresses import recipient_forms
+from raftcluster.mail.greylist.exempt.built_in import (
+    AUTHENTICATED,
+    MEMBER,
+    PROVIDER,
+    ROLE,
+    SPF,
+    UNSUSPICIOUS,
+    is_provider,
+    is_role,
+    suspicion,
+)
+from raftcluster.mail.greylist.limits import CHECK_PARTS
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.index import ALLOWED, BLOCK_SHIFT, LISTED, SILENT, ListIndex
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.rules import PASS, network_of, normal_sender
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.request import NO_FINDINGS
+from raftcluster.mail.greylist.stages.answer_sheet import check_types
+from raftcluster.mail.greylist.stages.batch import MailBatch
+from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.native import kernel
+
+_NO_ADDRESS: Final = b"\0"
+"""No entry of the lists matches this sender, so it shows what the lists say about the rest of a mail."""
+_ADDRESS_TYPES: Final = (str, bytes, bytearray)
+
+
+class ConditionalExemption(NamedTuple):
+    """An exemption that stands unless the answer to a question to DNS speaks against it."""
+
+    mail: Mail
+    verdict: Verdict
+    question: DnsQuestion
+
+
+SortedOut = dict[int, Rejected | Verdict | ConditionalExemption]
+"""The mails that are not to be decided, by their ascending places."""
+
+
+class Screen:
+    """Screens lists of mails by the settings, the lists and the members' addresses. Any thread may call it."""
+
+    def __init__(self, lists: GreylistLists, dns: DnsChecks | None) -> None:
+        self._lists = lists
+        self._dns = dns
+        self.members: frozenset[str] = frozenset()
+        """These are the addresses of the other members."""
+        self._latest: tuple[Rules, Sieve] | None = None
+
+    def screen(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
+        """Return the batch of the mails that are to be decided, and what has become of the others."""
+        rules, sieve = self._rules_under(current)
+        sorted_out: SortedOut = {}
+        listed = set()
+        for place in sieve.concerned(mails):
+            try:
+                ruling = rules.rule(mails[place])
+            except Rejected as error:
+                sorted_out[place] = error
+                continue
+            if not isinstance(ruling, str):
+                sorted_out[place] = ruling
+            elif ruling == LISTED:
+                listed.add(place)
+
+        places: Sequence[int] = range(len(mails))
+        if sorted_out:
+            places = [place for place in places if place not in sorted_out]
+            mails = [mails[place] for place in places]
+        findings = [NO_FINDINGS] * len(mails) if self._dns is None else self._dns.findings(current, mails)
+        if listed:
+            findings = [
+                each._replace(must_wait=True) if place in listed else each
+                for place, each in zip(places, findings, strict=True)
+            ]
+        return MailBatch(current, places, mails, findings), sorted_out
+
+    def _rules_under(self, current: SettingsRevision) -> tuple[Rules, Sieve]:
+        index = self._lists.index()
+        if (latest := self._latest) is not None:
+            rules = latest[0]
+            if rules.current is current and rules.index is index and rules.members is self.members:
+                return latest
+        rules = Rules(current, index, self.members, self._dns)
+        latest = self._latest = rules, Sieve(rules, Mail, BLOCK_SHIFT, CHECK_PARTS)
+        return latest
+
+
+class Rules:
+    """The rules that exempt mail, under one revision of the settings and one of the lists."""
+
+    def __init__(
+        self, current: SettingsRevision, index: ListIndex, members: frozenset[str], dns: DnsChecks | None
+    ) -> None:
+        self.current = current
+        self.index = index
+        self.members = members
+        self._settings = current.settings
+        self._dns = dns
+
+    def rule(self, mail: Mail) -> Verdict | ConditionalExemption | str:
+        """Return the exemption of a mail, or `SILENT` or `LISTED` if it is to be decided. Raises `Rejected`.
+
+        With `LISTED` the mail has to wait, even if its client is allowed or its sender known.
+        """
+        recipient = valid_recipient(mail)
+        if mail.authenticated:
+            return exempt(AUTHENTICATED)
+
+        sender = normal_sender(mail.sender) if self.index.has_senders else _NO_ADDRESS
+        rule = self._rule_of_lists(mail, sender, recipient)
+        if rule == LISTED:
+            return LISTED
+        if rule == ALLOWED and self._dns is not None and self._rests_on_sender(mail, sender, recipient):
+            return _unless_dns_objects(mail, ALLOWED, self._dns.question_about_sender(self._settings, mail))
+        if rule != SILENT:
+            return exempt(rule)
+
+        if mail.spf_pass and self._settings.skip_spf:
+            return exempt(SPF)
+        if reason := self._built_in_reason(mail, recipient):
+            return exempt(reason)
+        if self._settings.clients == "suspicious" and not suspicion(mail.client_name, mail.client):
+            question = None if self._dns is None else self._dns.question_about_client(self._settings, mail)
+            return _unless_dns_objects(mail, UNSUSPICIOUS, question)
+        return SILENT
+
+    def _rule_of_lists(self, mail: Mail, sender: bytes, recipient: bytes) -> str:
+        opted_in_only = self.current.opted_in_only
+        if self.index.empty and not opted_in_only:
+            return SILENT
+        return self.index.rule((mail.client, mail.client_name, sender, recipient), opted_in_only).rule
+
+    def _built_in_reason(self, mail: Mail, recipient: bytes) -> str:
+        """Return why a mail is exempt out of the box, or an empty string."""
+        if mail.client in self.members:
+            return MEMBER
+        if self._settings.exempt_roles and is_role(recipient):
+            return ROLE
+        if self._settings.exempt_providers and is_provider(mail.client_name):
+            return PROVIDER
+        return ""
+
+    def _rests_on_sender(self, mail: Mail, sender: bytes, recipient: bytes) -> bool:
+        """Return True if an allowed mail is exempt only for its sender's address, which any client can claim."""
+        if not self.index.has_senders or mail.spf_pass or self._built_in_reason(mail, recipient):
+            return False
+        if self.index.helped.has_client(sender, mail.client):
+            return False
+        return self._rule_of_lists(mail, _NO_ADDRESS, recipient) != ALLOWED
+
+    # The sieve asks the following questions about the parts of a mail, and remembers most answers. `rule` must return
+    # `SILENT` for each mail about whose parts all answers are False. A True that was not needed only costs time.
+
+    def concerns_client(self, client: str) -> bool:
+        """Return True if a client is invalid, or the lists have an entry about it."""
+        try:
+            _check_client(client)
+        except Rejected:
+            return True
+        return self.index.has_client(client)
+
+    def concerns_names(self, ending: str) -> bool:
+        """Return True if a rule may concern a client whose name has this ending, which begins at its first dot.
+
+        The ending of a name without a dot is the whole name.
+        """
+        if self._settings.clients == "suspicious" or (self._settings.exempt_providers and is_provider(ending)):
+            return True
+        return self.index.may_have_name(ending)
+
+    def concerns_senders(self, domain: bytes) -> bool:
+        """Return True if the lists may have an entry about a sender whose address ends in @ and this domain."""
+        return self.index.may_have_sender(domain)
+
+    def concerns_recipient(self, recipient: str | bytes) -> bool:
+        """Return True if a recipient is invalid, or a rule concerns it."""
+        if not recipient:
+            return True
+        normal = recipient_forms(recipient).normal
+        if self._settings.exempt_roles and is_role(normal):
+            return True
+        return self.index.has_recipient(normal, self.current.opted_in_only)
+
+
+@kernel
+class Sieve:
+    """Finds the mails that `Rules.rule` has to look at. Any thread may call it.
+
+    Without the compiled extension these are all mails.
+    """
+
+    def __init__(self, rules: Rules, mail_class: type, block_shift: int, kept: int) -> None:
+        """The sieve remembers the answers of `rules` about `kept` parts of each kind."""
+
+    def concerned(self, mails: Sequence[Mail]) -> Sequence[int]:
+        """Return the ascending places of all mails that may be invalid, exempt or listed."""
+        return range(len(mails))
+
+
+@cache
+def exempt(reason: str) -> Verdict:
+    """Return the verdict of the mail that is exempt for this reason."""
+    return Verdict(action=PASS, reason=reason)
+
+
+def _unless_dns_objects(mail: Mail, reason: str, question: DnsQuestion | None) -> Verdict | ConditionalExemption:
+    return exempt(reason) if question is None else ConditionalExemption(mail, exempt(reason), question)
+
+
+def valid_recipient(mail: Mail) -> bytes:
+    """Return the recipient of a mail in normal form. Raises `Rejected` if the mail can have no verdict."""
+    if not _has_usable_types(mail):
+        check_types(mail)  # It raises, and names the field.
+    given = mail.recipient
+    recipient = recipient_forms(given if isinstance(given, str) else bytes(given)).normal
+    _check_client(mail.client)
+    return recipient
+
+
+def _has_usable_types(mail: object) -> bool:
+    """Return True if the later stages can work with the fields of a mail. An empty value stands for no name."""
+    if not isinstance(mail, Mail) or mail.pool:
+        return False
+    fields: tuple[object, ...] = mail
+    client, client_name, sender, recipient, instance = fields[:5]
+    return (
+        isinstance(client, str)
+        and isinstance(sender, _ADDRESS_TYPES)
+        and isinstance(recipient, _ADDRESS_TYPES)
+        and isinstance(client_name or "", str)
+        and isinstance(instance or "", str)
+    )
+
+
+def _check_client(client: str) -> None:
+    """Raise `Rejected` unless the client is an IP address. The first test knows most forms, and costs far less."""
+    try:
+        packed_address(client)
+    except (OSError, ValueError):
+        network_of(client, 32, 128)

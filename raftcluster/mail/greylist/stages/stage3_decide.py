@@ -1,0 +1,242 @@
+"""Stage 3 gets an outcome for each mail of a batch. It tries these in order:
+
+1. A record that was inherited from a previous greylister lets the mail pass.
+2. With `replicate` off, this node's own table decides.
+3. Otherwise the cluster decides, in `GreylistMachine.apply`. If this node has a record of the triplet that is not
+   merged yet, that is merged first.
+4. If the cluster does not answer in time, the setting `on_unavailable` applies. With `local`, the own table decides.
+
+During an outage that setting applies at once if too few voters are linked to elect a leader, or once a check has waited
+for the election in vain. Checks wait for the cluster again as soon as a majority is linked or heard again.
+
+A check is decided under one revision of the settings. The state machine decides at the check's place in the log, and
+this node decides between two entries that it applies. For a check that was made under older settings, the outcome of
+either is `Outdated`. Stage 4 then sends it round again, perhaps to the other side. So all that the cluster decides
+precedes a switch of `replicate` in the log, and all that a node decides alone follows it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from copy import copy
+from functools import partial
+from typing import Final, cast
+
+from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.host import Errors, Host, Outage, submit_many
+from raftcluster.mail.greylist.inherited.records import INHERITED, InheritedRecords
+from raftcluster.mail.greylist.local.decisions import GROUP, LocalDecisions, LocalOutcome
+from raftcluster.mail.greylist.machine.check import KEY_AT, CheckOutcome, Mail
+from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.settings.known import KnownSettings
+from raftcluster.mail.greylist.stages.allowed_clients import AllowedClients
+from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome, Outdated, pick
+from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS, seconds_until
+from raftcluster.mail.greylist.stages.stage2_pack import Packer
+from raftcluster.mail.greylist.stages.verdicts import Verdicts
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
+
+LOCAL_DECISION_SECONDS: Final = 0.400
+"""Reserve up to this much of a check's deadline for deciding locally, which may flush a slow disk several times."""
+LOCAL_SHARE: Final = 0.2
+"""Reserve at most this share of a check's deadline for deciding locally."""
+OUTAGE_SHARE: Final = 1 / 3
+"""A check always waits for the cluster until the outage has lasted for this share of the check's deadline."""
+
+
+class Decider:
+    """Decides about batches by the cluster's records, or by this node's own. Any thread may call it."""
+
+    def __init__(
+        self,
+        host: Host,
+        settings: KnownSettings,
+        packer: Packer,
+        inherited: InheritedRecords,
+        local: LocalDecisions | None,
+        allowed_clients: AllowedClients,
+        outage: Callable[[], Outage | None],
+    ) -> None:
+        self._host = host
+        self._settings = settings
+        self._packer = packer
+        self._inherited = inherited
+        self._local = local
+        self._allowed_clients = allowed_clients
+        self._outage = outage
+        self._outage_waited_out: Outage | None = None
+        """The outage during which a check has last waited in vain."""
+        self.verdicts = Verdicts(host.name)
+
+    def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Decide about a packed batch without waiting. `on_decided` gets each mail once, on any thread."""
+        if any(batch.inherited_keys):
+            make_request = partial(self._packer.request_at, batch)
+            on_adopted = partial(self._on_adopted, batch, on_decided)
+            self._inherited.adopt(batch.commands, batch.inherited_keys, make_request, on_adopted)
+        else:
+            self._decide_by_records(batch, on_decided)
+
+    def _on_adopted(self, batch: MailBatch, on_decided: OnDecided, adopted: Sequence[int]) -> None:
+        if adopted:
+            on_decided(batch.part(adopted), [INHERITED] * len(adopted))
+            batch = batch.without(adopted)
+        if batch.mails:
+            self._decide_by_records(batch, on_decided)
+
+    def _decide_by_records(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        local = self._local
+        if not batch.current.replicate:
+            full = Unavailable("its own table takes no more", subject=self._host.name)
+            self._decide_locally(batch, on_decided, [full] * len(batch.mails))
+        elif local is not None and local.may_have_records:
+            self._merge_and_propose(local, batch, on_decided)
+        else:
+            self._propose(batch, on_decided)
+
+    # --- by the cluster
+
+    def _merge_and_propose(self, local: LocalDecisions, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Propose each check once this node's own record of its triplet, if it has one, is merged."""
+
+        def on_merged(one: MailBatch, error: RaftclusterError | None) -> None:
+            if error is None:
+                self._propose(one, on_decided)
+            else:
+                self._without_cluster(one, on_decided, [error])
+
+        unmerged = [at for at, command in enumerate(batch.commands) if local.may_have(command[KEY_AT])]
+        if len(unmerged) < len(batch.mails):
+            self._propose(batch.without(unmerged), on_decided)
+        merged_by = time.monotonic() + self._cluster_seconds(batch.current, seconds_until(batch.end))
+        for at in unmerged:
+            local.merge_first(batch.commands[at][KEY_AT], merged_by, partial(on_merged, batch.part([at])))
+
+    def _propose(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Submit the commands to the cluster, in one operation."""
+        on_results = partial(self._on_results, batch, on_decided)
+        ids = batch.request_ids if any(batch.request_ids) else None
+        try:
+            seconds = self._cluster_seconds(batch.current, seconds_until(batch.end))
+            submit_many(self._host, NAME, batch.commands, on_results, ids=ids, deadline=seconds)
+        except RaftclusterError as error:
+            count = len(batch.mails)
+            on_results([None] * count, {at: copy(error) for at in range(count)})
+
+    def _cluster_seconds(self, current: SettingsRevision, deadline: float) -> float:
+        """Return how many seconds of its `deadline` a check waits for the cluster.
+
+        A check is submitted even if waiting is of no use. Its answer then comes from the tick thread like any other, so
+        that a callback which submits the next check does not recurse.
+        """
+        outage = self._outage()
+        if (
+            outage is not None
+            and (not outage.can_elect or outage is self._outage_waited_out)
+            and time.monotonic() - outage.since >= deadline * OUTAGE_SHARE
+        ):
+            return LEAST_SECONDS
+        if current.settings.on_unavailable == "local":
+            return deadline - min(LOCAL_DECISION_SECONDS, deadline * LOCAL_SHARE)
+        return deadline
+
+    def _on_results(self, batch: MailBatch, on_decided: OnDecided, results: list[Value], errors: Errors) -> None:
+        """Go on with the cluster's results. This runs on the tick thread, where a read does not wait."""
+        verdicts = self.verdicts.of_results(batch, results)
+        if any(verdicts):
+            self._settings.confirm(batch.current)
+            self._allowed_clients.note_results(batch.commands, results)
+        if all(verdicts):
+            on_decided(batch, cast("list[Verdict]", verdicts))
+            return
+        outcomes = [verdict or errors.get(at) or self._outdated(results[at]) for at, verdict in enumerate(verdicts)]
+        failed = sorted(at for at, error in errors.items() if isinstance(error, CANNOT_DECIDE))
+        if len(failed) < len(outcomes):
+            on_decided(batch.without(failed), [each for each in outcomes if not isinstance(each, CANNOT_DECIDE)])
+        if failed:
+            self._without_cluster(batch.part(failed), on_decided, [errors[at] for at in failed])
+
+    def _outdated(self, result: Value) -> Outdated:
+        _, revision, changes = result
+        return Outdated(self._settings.adopt(revision, changes), is_id_used=True)
+
+    # --- without the cluster
+
+    def _without_cluster(self, batch: MailBatch, on_decided: OnDecided, errors: Sequence[RaftclusterError]) -> None:
+        """Decide as `on_unavailable` says. `errors` has what kept the cluster from deciding about each mail.
+
+        This may wait for the tick thread.
+        """
+        outage = self._outage()
+        if outage is not None and time.monotonic() - outage.since >= limits.OUTAGE_SECONDS:
+            self._outage_waited_out = outage  # A majority that has only just returned gets the time for its election.
+        current = self._settings.refresh()
+        settings = current.settings
+        if settings.replicate and settings.on_unavailable != "local":
+            verdicts = [
+                self.verdicts.undecided(settings, settings.without_cluster(), mail, command, error)
+                for mail, command, error in zip(batch.mails, batch.commands, errors, strict=True)
+            ]
+            on_decided(batch, verdicts)
+            return
+        if current.revision != batch.current.revision:
+            batch = batch.under(current, batch.request_ids)
+            self._packer.pack(batch)
+        self._decide_locally(batch, on_decided, errors, has_cluster_failed=True)
+
+    def overdue(self, mail: Mail) -> Verdict:
+        """Return at once the verdict for a check that has waited in vain, because the tick thread or the disk hangs."""
+        request = self._packer.request(self._settings.known or SettingsRevision(0, {}), mail)
+        settings = request.current.settings
+        error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
+        return self.verdicts.undecided(settings, settings.without_cluster(), mail, request.command, error)
+
+    # --- by this node's own table
+
+    def _decide_locally(
+        self,
+        batch: MailBatch,
+        on_decided: OnDecided,
+        errors: Sequence[RaftclusterError],
+        *,
+        has_cluster_failed: bool = False,
+    ) -> None:
+        """Decide by this node's own table. If that is full, `errors` give the verdicts their reasons."""
+        for start in range(0, len(batch.mails), GROUP):
+            ats = range(start, min(start + GROUP, len(batch.mails)))
+            group = batch.part(ats)
+            on_outcomes = partial(self._on_local_outcomes, group, on_decided, pick(errors, ats), has_cluster_failed)
+            if self._local is None:
+                on_outcomes([None] * len(ats))
+            else:
+                self._local.decide(len(ats), partial(self._packer.request_at, group), on_outcomes)
+
+    def _on_local_outcomes(
+        self,
+        batch: MailBatch,
+        on_decided: OnDecided,
+        errors: Sequence[RaftclusterError],
+        has_cluster_failed: bool,
+        local_outcomes: Sequence[LocalOutcome] | SettingsRevision,
+    ) -> None:
+        if isinstance(local_outcomes, SettingsRevision):
+            current = self._settings.adopt(local_outcomes.revision, local_outcomes.changes)
+            if has_cluster_failed:  # No time is left to go round and ask the cluster again.
+                self._without_cluster(batch, on_decided, errors)
+            else:
+                on_decided(batch, [Outdated(current, is_id_used=False)] * len(batch.mails))
+            return
+        current = batch.current
+        if_full: Action = PASS if current.settings.training else DEFER
+        outcomes: list[Outcome] = []
+        for mail, command, error, outcome in zip(batch.mails, batch.commands, errors, local_outcomes, strict=True):
+            if isinstance(outcome, CheckOutcome):
+                outcomes.append(self.verdicts.of_own_table(current, mail, command, outcome))
+            else:
+                outcomes.append(self.verdicts.undecided(current.settings, if_full, mail, command, error))
+        on_decided(batch, outcomes)

@@ -1,0 +1,271 @@
+"""Stage 4 passes on the outcomes that are final, and sends the other mails round again. They hold up no other mail.
+
+A mail goes round again if it was packed under outdated settings, or if DNS tells something new about it. DNS is asked
+only where it can change the answer:
+
+===================================  ==========  ====================================================================
+the mail                             look-up     changes
+===================================  ==========  ====================================================================
+is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, and the mail is greylisted
+comes from an unsuspicious name      DNSBL       listed: it is greylisted
+has passed as a correspondent's      SPF         fail, softfail: it is greylisted
+has just been deferred               SPF, DNSBL  pass, not listed: it is exempt, or checked again with its pool, or
+                                                 as a correspondent's
+===================================  ==========  ====================================================================
+
+The first two are the conditional exemptions of stage 1, and have had no command yet. The other two are checked a second
+time, and DNS is not asked about the verdict of that *repetition*. Without an answer from DNS, nothing changes.
+
+If the node has the SPF record of the sender's domain in memory, stage 1 has put the pool into the first command, and a
+deferral is final.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, cast
+
+from raftcluster.internal import limits
+from raftcluster.mail.greylist.dns.checks import DnsChecks
+from raftcluster.mail.greylist.dns.facts import DnsFacts, DnsQuestion
+from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent, objection, spf_pool
+from raftcluster.mail.greylist.dns.service import OnFacts
+from raftcluster.mail.greylist.exempt.built_in import SPF
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.request import NO_FINDINGS, Findings, next_request_id
+from raftcluster.mail.greylist.stages.answer_sheet import Answer
+from raftcluster.mail.greylist.stages.batch import MailBatch, Outcome, Outdated
+from raftcluster.mail.greylist.stages.overdue import seconds_until
+from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, exempt
+from raftcluster.mail.greylist.stages.verdicts import CORRESPONDENT
+from raftcluster.mail.greylist.verdict import Verdict
+
+DNS_SHARE: Final = 0.5
+"""DNS may take this share of the time that a check has left. The cluster needs the rest."""
+_END_STEP_SECONDS: Final = 0.05
+"""Mails that go round together share the earliest of their deadlines, so those may differ by at most this much."""
+_DEFERRALS: Final = ("new", "early")
+"""With these reasons a triplet waits by its record, and not because the cluster has failed."""
+
+OnAnswer = Callable[[Answer], None]
+
+
+class _Waiting(NamedTuple):
+    """A mail that has left its batch to wait for DNS."""
+
+    current: SettingsRevision
+    mail: Mail
+    findings: Findings
+    """These are the findings for its next round, with the request id of that round."""
+    on_answer: OnAnswer
+    end: float
+
+
+class Review:
+    """Reviews the outcomes of stage 3. Any thread may call it."""
+
+    def __init__(
+        self,
+        dns: DnsChecks | None,
+        go_round: Callable[[MailBatch], None],
+        count_exempt: Callable[[Sequence[Verdict]], None],
+        on_facts: OnFacts,
+    ) -> None:
+        """`go_round` packs a batch and decides about it. `on_facts` is told each answer of DNS that a check uses."""
+        self._go_round = go_round
+        self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
+
+    def review(self, batch: MailBatch, outcomes: Sequence[Outcome]) -> None:
+        """Hand the final outcomes to the batch's `on_answers`, and follow up the others."""
+        by_dns = self._by_dns
+        for_dns = [] if by_dns is None else _open_to_dns(batch, outcomes)
+        if not for_dns and Outdated not in map(type, outcomes):
+            batch.on_answers(batch.places, cast("Sequence[Answer]", outcomes))
+            return
+
+        final: dict[int, Answer] = {}
+        outdated: defaultdict[Outdated, list[int]] = defaultdict(list)
+        is_for_dns = set(for_dns).__contains__
+        for at, outcome in enumerate(outcomes):
+            if isinstance(outcome, Outdated):
+                outdated[outcome].append(at)
+            elif not is_for_dns(at):
+                final[batch.places[at]] = outcome
+        if final:
+            batch.on_answers(list(final), list(final.values()))
+        for outcome, ats in outdated.items():
+            self._go_round(_renewed(batch.part(ats), outcome))
+        if by_dns is not None:
+            for at in for_dns:
+                by_dns.review(_leave(batch, at), cast(Verdict, outcomes[at]))
+
+    def settle(
+        self, exemption: ConditionalExemption, current: SettingsRevision, on_answer: OnAnswer, end: float
+    ) -> None:
+        """Ask DNS about an exemption of stage 1. If it objects, the mail is decided like any other."""
+        assert self._by_dns is not None, "without DNS, no exemption is conditional"
+        self._by_dns.settle(_Waiting(current, exemption.mail, NO_FINDINGS, on_answer, end), exemption)
+
+
+def _renewed(batch: MailBatch, outdated: Outdated) -> MailBatch:
+    """Return the batch for the next round, under the newer settings."""
+    request_ids = batch.request_ids
+    if outdated.is_id_used:
+        request_ids = [next_request_id(each, outdated.current) for each in request_ids]
+    return batch.under(outdated.current, request_ids)
+
+
+def _open_to_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
+    """Return the indexes of the verdicts that an answer of DNS may change."""
+    return [
+        at
+        for at, (outcome, findings) in enumerate(zip(outcomes, batch.findings, strict=True))
+        if type(outcome) is Verdict
+        and (outcome.reason == CORRESPONDENT or (findings.is_spf_open and outcome.reason in _DEFERRALS))
+        and not findings.is_repetition
+    ]
+
+
+def _leave(batch: MailBatch, at: int) -> _Waiting:
+    """Take a mail out of its batch, ready for a repetition."""
+    place = batch.places[at]
+    on_answers = batch.on_answers
+    request_id = next_request_id(batch.request_ids[at], batch.current)
+    findings = batch.findings[at]._replace(request_id=request_id, is_repetition=True)
+    return _Waiting(batch.current, batch.mails[at], findings, lambda answer: on_answers((place,), (answer,)), batch.end)
+
+
+class _DnsReview:
+    """Asks DNS about one mail at a time, and makes a batch of those that go round again after the same answers."""
+
+    def __init__(
+        self,
+        dns: DnsChecks,
+        go_round: Callable[[MailBatch], None],
+        count_exempt: Callable[[Sequence[Verdict]], None],
+        on_facts: OnFacts,
+    ) -> None:
+        self._dns = dns
+        self._go_round = go_round
+        self._count_exempt = count_exempt
+        self._on_facts = on_facts
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._ready: list[_Waiting] = []
+        """These mails have their answer from DNS, and are about to go round together."""
+
+    def settle(self, waiting: _Waiting, exemption: ConditionalExemption) -> None:
+        def on_facts(facts: DnsFacts) -> None:
+            if objection(facts):
+                self._send_round(waiting)
+            else:
+                self._let_pass(waiting, exemption.verdict)
+
+        self._ask(waiting, exemption.question, on_facts)
+
+    def review(self, waiting: _Waiting, verdict: Verdict) -> None:
+        settings = waiting.current.settings
+        if verdict.reason == CORRESPONDENT:
+            question = self._dns.question_about_sender(settings, waiting.mail)
+            on_facts = partial(self._review_correspondent, waiting, verdict)
+            on_late = None
+        else:
+            question = self._dns.question_after_deferral(settings, waiting.mail)
+            on_facts = partial(self._review_deferral, waiting, verdict, time.monotonic())
+            on_late = partial(self._record_late_pool, waiting, verdict)
+        if question is None:
+            waiting.on_answer(verdict)
+        else:
+            self._ask(waiting, question, on_facts, on_late)
+
+    def _review_correspondent(self, waiting: _Waiting, verdict: Verdict, facts: DnsFacts) -> None:
+        if objection(facts):
+            self._send_round(waiting._replace(findings=waiting.findings._replace(must_wait=True)))
+        else:
+            waiting.on_answer(verdict)
+
+    def _review_deferral(self, waiting: _Waiting, deferral: Verdict, deferred_at: float, facts: DnsFacts) -> None:
+        current, mail, findings, on_answer, _ = waiting
+        settings = current.settings
+
+        def on_repeated(answer: Answer) -> None:
+            if not isinstance(answer, Verdict) or (answer.degraded and settings.on_unavailable != "local"):
+                answer = deferral
+            # Unless the pool has tried before, the repetition has only found the record of this very attempt.
+            left_by_now = deferral.seconds_left - (time.monotonic() - deferred_at)
+            on_answer(deferral if answer.seconds_left > max(0.0, left_by_now - 1) else answer)
+
+        if facts.spf.result != "pass":
+            on_answer(deferral)
+        elif not findings.must_wait and is_exempt(settings, mail, facts):
+            if current.has_aliases:  # The record must not go on waiting for a retry that never comes.
+                vouched = findings._replace(pool=facts.spf.domains[0], is_vouched=True)
+                self._repeat(waiting, vouched, lambda _: on_answer(exempt(SPF)))
+            else:
+                self._let_pass(waiting, exempt(SPF))
+        elif pool := _pool_of(waiting, facts):
+            self._repeat(waiting, findings._replace(pool=pool), on_repeated)
+        elif not findings.must_wait and current.has_aliases and may_be_correspondent(settings, mail, facts):
+            self._repeat(waiting, findings._replace(is_authentic=True), on_repeated)
+        else:
+            on_answer(deferral)
+
+    def _record_late_pool(self, waiting: _Waiting, deferral: Verdict, facts: DnsFacts) -> None:
+        """Record the pool of a first attempt for its retry, although DNS has answered too late for its verdict."""
+        if deferral.reason == "new" and (pool := _pool_of(waiting, facts)):
+            unhurried = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
+            self._repeat(unhurried, waiting.findings._replace(pool=pool), lambda _: None)
+
+    def _ask(self, waiting: _Waiting, question: DnsQuestion, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
+        def note_and_go_on(facts: DnsFacts) -> None:
+            self._on_facts(facts)
+            on_facts(facts)
+
+        self._dns.lookups.ask(question, seconds_until(waiting.end) * DNS_SHARE, note_and_go_on, on_late)
+
+    def _let_pass(self, waiting: _Waiting, verdict: Verdict) -> None:
+        self._count_exempt([verdict])
+        waiting.on_answer(verdict)
+
+    def _repeat(self, waiting: _Waiting, findings: Findings, on_answer: OnAnswer) -> None:
+        """Check a deferred mail a second time."""
+        self._dns.note_repetition(waiting.mail)
+        self._send_round(waiting._replace(findings=findings, on_answer=on_answer))
+
+    def _send_round(self, waiting: _Waiting) -> None:
+        """Send a mail round again, in one batch with the others that become ready at the same time."""
+        with self._lock:
+            self._ready.append(waiting)
+            is_first = len(self._ready) == 1
+        if is_first:
+            self._dns.lookups.call_soon(self._send_ready)
+
+    def _send_ready(self) -> None:
+        with self._lock:
+            ready = self._ready
+            self._ready = []
+        groups: defaultdict[tuple[SettingsRevision, float], list[_Waiting]] = defaultdict(list)
+        for waiting in sorted(ready, key=lambda each: each.end):
+            groups[waiting.current, waiting.end // _END_STEP_SECONDS].append(waiting)
+        for (current, _), group in groups.items():
+            mails = [each.mail for each in group]
+            findings = [each.findings for each in group]
+            on_answers = partial(_answer_each, group)
+            self._go_round(
+                MailBatch(current, range(len(group)), mails, findings, on_answers=on_answers, end=group[0].end)
+            )
+
+
+def _answer_each(group: Sequence[_Waiting], places: Sequence[int], answers: Sequence[Answer]) -> None:
+    for place, answer in zip(places, answers, strict=True):
+        group[place].on_answer(answer)
+
+
+def _pool_of(waiting: _Waiting, facts: DnsFacts) -> str:
+    """Return the pool that SPF gives a mail, or an empty string if it has none or pools are off."""
+    current = waiting.current
+    return spf_pool(waiting.mail, facts) if current.has_aliases and current.settings.pools else ""

@@ -1,0 +1,87 @@
+"""Stage 5 writes verdicts to the mail log, and hands the answers to the callbacks of `submit` and `submit_many`.
+
+A verdict is logged by whoever gives the final answer, because that may be another one than the stages would have given:
+after the deadline, it is that of `on_unavailable`. So the callers that wait log their verdicts themselves. These are
+`Greylist.check`, `Greylist.check_many` and the policy server.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from typing import cast
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
+from raftcluster.internal.supervision import Supervision
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
+from raftcluster.mail.greylist.stages.batch import pick
+from raftcluster.mail.greylist.verdict import Verdict
+
+log = logging.getLogger("raftcluster.greylist")
+
+OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
+"""Receives a verdict, or the `Rejected` of a request that can never be checked."""
+WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
+"""Writes the verdicts of mails to the mail log, with the source of their checks."""
+
+
+class Answering:
+    """Logs answers and calls the callers' callbacks. Any thread may call it.
+
+    Its methods take the mails of a call, and the places and answers of some of them. With an empty `source` they log
+    nothing. A callback is the embedding product's code, so its failure must not end the node's thread.
+    """
+
+    def __init__(self, write_log: WriteLog) -> None:
+        self._write_log = write_log
+        self._logging = Job(Supervision.current().jobs, "verdicts are not logged", lifetime=CHECK_ALARM_SECONDS)
+
+    def answer_list(
+        self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
+    ) -> None:
+        """Answer mails of one call of `submit_many`."""
+        if source:
+            self._log(pick(mails, places), answers, source)
+        try:
+            callback(places, answers)
+        except Exception:
+            log.exception("a caller's callback failed")
+
+    def answer_singles(
+        self,
+        callbacks: Sequence[OnVerdict],
+        mails: Sequence[Mail],
+        source: str,
+        places: Sequence[int],
+        answers: Sequence[Answer],
+    ) -> None:
+        """Answer single checks, each of which has a callback of its own."""
+        if source:
+            self._log(pick(mails, places), answers, source)
+        for callback, answer in zip(pick(callbacks, places), answers, strict=True):
+            try:
+                if isinstance(answer, Verdict):
+                    callback(answer, None)
+                else:
+                    callback(None, answer)
+            except BaseException as error:  # One caller must not keep the others from their answers.
+                if not isinstance(error, Exception) and threading.current_thread() is threading.main_thread():
+                    raise  # This is the caller's own thread, and the program is being interrupted.
+                log.exception("a caller's callback failed")
+
+    def _log(self, mails: Sequence[Mail], answers: Sequence[Answer], source: str) -> None:
+        """Log those answers that are verdicts."""
+        if {*map(type, answers)} != {Verdict}:
+            ats = [at for at, answer in enumerate(answers) if isinstance(answer, Verdict)]
+            mails = pick(mails, ats)
+            answers = pick(answers, ats)
+        try:
+            self._write_log(mails, cast("Sequence[Verdict]", answers), source)
+        except Exception as error:  # The callers get their verdicts all the same.
+            log.exception("verdicts could not be logged")
+            self._logging.note_failure(error)
+        else:
+            self._logging.note_success()

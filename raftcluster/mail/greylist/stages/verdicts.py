@@ -1,0 +1,148 @@
+"""Words the outcomes of stage 3 as verdicts, and counts those that the cluster has not decided."""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError
+from raftcluster.mail.greylist.machine import check
+from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, KEY_AT, RESULT, CheckOutcome, Mail
+from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_recipient
+from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
+from raftcluster.mail.greylist.reply import to_reply
+from raftcluster.mail.greylist.stages.batch import MailBatch
+from raftcluster.mail.greylist.verdict import Verdict, undecided
+
+DEGRADED_KEPT: Final = 10_000
+"""The node counts the degraded verdicts of this many triplets, for `explain`."""
+INSTANCES_KEPT: Final = 10_000
+"""The node remembers for this many SMTP transactions which recipient has got the header."""
+VERDICTS_KEPT: Final = 4_096
+"""This many verdicts of each kind are cached, because creating one costs as much as packing its check."""
+
+CORRESPONDENT: Final = "correspondent"
+"""This is the reason of a mail that passes because the recipient has written to its sender."""
+
+_KNOWN: Final = Verdict(action=PASS, reason="known")
+_WITHOUT_WAIT: Final = {
+    passes: Verdict(action=PASS, reason=reason)
+    for passes, reason in {check.SERVED: "client", check.KNOWN_SENDER: "sender", check.ANSWER: CORRESPONDENT}.items()
+}
+
+
+class Verdicts:
+    """Makes the verdicts of the node with this name. Any thread may call it."""
+
+    def __init__(self, node_name: str) -> None:
+        self._node_name = node_name
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._degraded_by_triplet: OrderedDict[bytes, int] = OrderedDict()
+        self._headers: OrderedDict[str, bytes] = OrderedDict()
+        """Maps each SMTP instance to the recipient that has got the message's header."""
+        self.degraded: dict[Action, int] = {PASS: 0, DEFER: 0}
+        """Counts the degraded verdicts since the start."""
+        self.unshared: dict[Action, int] = {PASS: 0, DEFER: 0}
+        """Counts the verdicts since the start that this node gave because `replicate` is off."""
+
+    def of_results(self, batch: MailBatch, results: Sequence[Value]) -> list[Verdict | None]:
+        """Return the verdicts for the cluster's results, with None for each mail that it has not decided."""
+        current = batch.current
+        verdicts: list[Verdict | None] = []
+        deferrals: tuple[dict[bytes, Verdict], ...] = ({}, {})  # First attempts in one entry have equal results.
+        is_same_text = "%r" not in current.settings.text
+        for mail, command, result in zip(batch.mails, batch.commands, results, strict=True):
+            if type(result) is not bytes:
+                verdict = None
+            elif result[1] and result[0] == check.PASSED:
+                verdict = _KNOWN
+            elif (verdict := (shared := deferrals[command[FLAGS_AT] & ACCESS_LINE > 0]).get(result)) is None:
+                verdict = self._of_outcome(current, mail, command, RESULT.unpack(result))
+                if is_same_text and result[0] == check.DEFERRED:
+                    shared[result] = verdict
+            verdicts.append(verdict)
+        return verdicts
+
+    def of_own_table(self, current: SettingsRevision, mail: Mail, command: bytes, outcome: CheckOutcome) -> Verdict:
+        """Return the verdict for a check that this node has decided. It is degraded unless `replicate` is off."""
+        verdict = self._of_outcome(current, mail, command, outcome)
+        if current.replicate:
+            return self._count_degraded(command, replace(verdict, degraded=True))
+        with self._lock:
+            self.unshared[verdict.action] += 1
+        return verdict
+
+    def undecided(
+        self, settings: Settings, action: Action, mail: Mail, command: bytes, error: RaftclusterError
+    ) -> Verdict:
+        """Return the degraded verdict for a check that `error` has kept from being decided."""
+        verdict = undecided(action, error.code, settings.delay, settings.text, _recipient_of(mail))
+        return self._count_degraded(command, verdict)
+
+    def degraded_of(self, key: bytes) -> int:
+        """Return how many degraded verdicts this node has given about a triplet, as far as it remembers."""
+        with self._lock:
+            return self._degraded_by_triplet.get(key, 0)
+
+    def _of_outcome(self, current: SettingsRevision, mail: Mail, command: bytes, outcome: tuple[int, ...]) -> Verdict:
+        """Return the verdict for the fields of a `CheckOutcome`."""
+        passes, before, _, left, delayed = outcome
+        settings = current.settings
+        if passes:
+            if passes != check.PASSED:
+                return _WITHOUT_WAIT[passes]
+            if before:
+                return _KNOWN
+            header = settings.header if self._has_header(settings, mail) else ""
+            return _first_pass(delayed // 1000, header, self._node_name)
+        waits = current.access_line_waits if command[FLAGS_AT] & ACCESS_LINE else current.waits
+        reason = "new" if left == waits.delay else "early"
+        recipient = _recipient_of(mail) if "%r" in settings.text else b""
+        return _deferral(reason, -(-left // 1000), settings.training, settings.text, recipient)
+
+    def _count_degraded(self, command: bytes, verdict: Verdict) -> Verdict:
+        key = command[KEY_AT]
+        with self._lock:
+            self.degraded[verdict.action] += 1
+            self._degraded_by_triplet[key] = self._degraded_by_triplet.pop(key, 0) + 1
+            if len(self._degraded_by_triplet) > DEGRADED_KEPT:
+                self._degraded_by_triplet.popitem(last=False)
+        return verdict
+
+    def _has_header(self, settings: Settings, mail: Mail) -> bool:
+        """Return True if a first pass gets the header X-Greylist.
+
+        It gets none in training, or if another recipient of the same message has got it.
+        """
+        if settings.training or not settings.header:
+            return False
+        if not mail.instance:
+            return True
+        recipient = _recipient_of(mail)
+        with self._lock:
+            owner = self._headers.setdefault(mail.instance, recipient)
+            if len(self._headers) > INSTANCES_KEPT:
+                self._headers.popitem(last=False)
+        return owner == recipient
+
+
+def _recipient_of(mail: Mail) -> bytes:
+    return bytes(normal_recipient(mail.recipient))  # A caller may give a bytearray, which has no hash.
+
+
+@lru_cache(maxsize=VERDICTS_KEPT)
+def _first_pass(seconds: int, header: str, node: str) -> Verdict:
+    line = "X-Greylist: " + header.replace("%s", str(seconds)).replace("%h", node) if header else None
+    return Verdict(action=PASS, reason="waited", delayed_seconds=seconds, header=line)
+
+
+@lru_cache(maxsize=VERDICTS_KEPT)
+def _deferral(reason: str, seconds: int, is_training: bool, text: str, recipient: bytes) -> Verdict:
+    if is_training:
+        return Verdict(action=PASS, reason=reason, seconds_left=seconds, training=True)
+    return Verdict(action=DEFER, reason=reason, seconds_left=seconds, text=to_reply(text, seconds, recipient))
