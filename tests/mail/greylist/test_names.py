@@ -6,10 +6,14 @@ The examples are model-written in the styles of these providers.
 from __future__ import annotations
 
 import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from io import BytesIO
 
 import pytest
+from publicsuffixlist import PublicSuffixList
 
+from raftcluster.mail.greylist.envelope import client_names
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, service_of, simple_sender
 from raftcluster.mail.greylist.envelope.client_names import is_generic_name, must_wait_longer, pool_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
@@ -124,3 +128,19 @@ def test_only_delivered_mail_of_local_users_is_outgoing(stamp: str, end: str, mo
         log = end.encode().join(each for line in LOG for each in (draw.randbytes(50), (stamp + line).encode()))
         found = [mail for batch in read_outgoing(BytesIO(log)) for mail in batch]
         assert found == [(b"shop@example.org", b"a@example.net"), (b"bert@example.org", b"b@example.net")]
+
+
+def test_threads_that_meet_their_first_name_together_read_the_suffixes_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    readers = []
+    read = PublicSuffixList.__init__
+
+    def note_and_read(suffixes: PublicSuffixList, **options: bool) -> None:
+        readers.append(threading.current_thread())
+        read(suffixes, **options)
+
+    monkeypatch.setattr(PublicSuffixList, "__init__", note_and_read)
+    client_names._read_suffixes.cache_clear()
+    with ThreadPoolExecutor(8) as threads:
+        pools = threads.map(lambda each: client_names.pool_of(f"mail.first-{each}.com", "192.0.2.7"), "abcdefgh")
+        assert list(pools) == [f"first-{each}.com" for each in "abcdefgh"]
+    assert len(readers) == 1

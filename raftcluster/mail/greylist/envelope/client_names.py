@@ -11,6 +11,7 @@ Names are judged on the node, never in `apply`: nodes may have different edition
 from __future__ import annotations
 
 import re
+import threading
 from functools import cache, lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import TYPE_CHECKING, Final
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 _NAMES_KEPT: Final = 16_384
 _RECENT_NAMES: Final = 1_024
 """This many names are cached, because one check asks about the same name several times."""
+_reading_suffixes: Final = threading.RLock()  # A signal's handler may make a call within a call.
 _DIGIT: Final = re.compile("[0-9]")
 _NAME: Final = re.compile(r"(?=.{,253}$)(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*")
 
@@ -135,8 +137,14 @@ def _is_below_private_suffix(name: str) -> bool:
     return name.count(".") > 1 and _suffixes(only_icann=True).privatesuffix(name) != name
 
 
-@cache
 def _suffixes(*, only_icann: bool = False) -> PublicSuffixList:
+    """Return the Public Suffix List. Only one thread reads it, because many at once would take seconds."""
+    with _reading_suffixes:
+        return _read_suffixes(only_icann)
+
+
+@cache
+def _read_suffixes(only_icann: bool) -> PublicSuffixList:
     from publicsuffixlist import PublicSuffixList
 
     return PublicSuffixList(only_icann=only_icann)
