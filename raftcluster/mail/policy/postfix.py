@@ -18,7 +18,7 @@ QUEUE_DIRECTORY: Final = "/var/spool/postfix"  # Postfix's default
 
 
 def postfix_line(address: str, deadline: float, on_unavailable: Unavailable) -> str:
-    """Return the restriction to put after `reject_unauth_destination` in Postfix's `smtpd_recipient_restrictions`.
+    """Return the restriction to put at the end of Postfix's `smtpd_recipient_restrictions`.
 
     `address` is `inet:HOST:PORT` or `unix:PATH`. The default action, which Postfix takes when the policy server does
     not answer at all, says the same as `on_unavailable`.
