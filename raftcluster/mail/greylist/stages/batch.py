@@ -71,7 +71,7 @@ class MailBatch:
     def under(self, current: SettingsRevision, request_ids: Sequence[bytes | None]) -> MailBatch:
         """Return a batch of the same mails under other settings. It has to be packed again.
 
-        An SPF result may mean something else under these settings, so each deferral will be reviewed.
+        An SPF result may mean something else under these settings, so SPF is open again.
         """
         findings = [
             each._replace(request_id=request_id, is_spf_open=True)

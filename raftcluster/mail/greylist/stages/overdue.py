@@ -19,7 +19,7 @@ GRACE_SECONDS: Final = 1.0
 PROMISED_SECONDS: Final = 2.0
 """A check has its verdict within this time, or within its deadline if that is longer."""
 RESERVE_SECONDS: Final = 0.12
-"""A check gives up on the node this much earlier, and on the cluster earlier by as much again."""
+"""A check gives up on the node this long before the promised time, and on the cluster twice as long before it."""
 POLL_INTERVAL: Final = 0.05
 """While checks are under way, the watch looks for overdue ones at this interval, in seconds."""
 LEAST_SECONDS: Final = 0.001

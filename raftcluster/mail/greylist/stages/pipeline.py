@@ -1,7 +1,7 @@
 """Joins the stages of a check.
 
-A caller takes two steps. `prepare` does all the work on what the senders have written, and changes nothing, so the
-caller can still give up. `start` sets the mails on their way, and does not wait for them.
+A caller takes two steps. `prepare` screens and packs the mails. It records and counts nothing, so the caller can still
+give up. `start` sets the mails on their way, and does not wait for them.
 """
 
 from __future__ import annotations

@@ -123,7 +123,8 @@ class Rules:
     def rule(self, mail: Mail) -> Verdict | ConditionalExemption | str:
         """Return the exemption of a mail, or `SILENT` or `LISTED` if it is to be decided. Raises `Rejected`.
 
-        With `LISTED` the mail has to wait, even if its client is allowed or its sender known.
+        With `SILENT` no rule applies. With `LISTED` an entry of the lists enforces the wait, even if the records know
+        the mail's client or sender.
         """
         recipient = valid_recipient(mail)
         if mail.authenticated:
@@ -241,7 +242,10 @@ def valid_recipient(mail: Mail) -> bytes:
 
 
 def _has_usable_types(mail: object) -> bool:
-    """Return True if the later stages can work with the fields of a mail. An empty value stands for no name."""
+    """Return True if the later stages can work with the fields of a mail.
+
+    This is more lenient than `check_types`, because nodes have always taken a bytearray, or any empty value for a name.
+    """
     if not isinstance(mail, Mail) or mail.pool:
         return False
     fields: tuple[object, ...] = mail

@@ -6,13 +6,15 @@
    merged yet, that is merged first.
 4. If the cluster does not answer in time, the setting `on_unavailable` applies. With `local`, the own table decides.
 
-During an outage that setting applies at once if too few voters are linked to elect a leader, or once a check has waited
-for the election in vain. Checks wait for the cluster again as soon as a majority is linked or heard again.
+Once an outage has lasted for a third of a check's deadline, that setting applies without a wait if too few voters are
+linked to elect a leader, or if a check has waited for the election in vain. Checks wait for the cluster again as soon
+as a majority is linked or heard again.
 
 A check is decided under one revision of the settings. The state machine decides at the check's place in the log, and
 this node decides between two entries that it applies. For a check that was made under older settings, the outcome of
-either is `Outdated`. Stage 4 then sends it round again, perhaps to the other side. So all that the cluster decides
-precedes a switch of `replicate` in the log, and all that a node decides alone follows it.
+either is `Outdated`, and stage 4 sends it round again. If `replicate` was switched, it then goes to the own table in
+place of the cluster, or the reverse. So all that the cluster decides precedes such a switch in the log, and all that a
+node decides alone follows it. Only a check whose time for the cluster is over is packed again here, and stays here.
 """
 
 from __future__ import annotations
@@ -92,8 +94,8 @@ class Decider:
     def _decide_by_records(self, batch: MailBatch, on_decided: OnDecided) -> None:
         local = self._local
         if not batch.current.replicate:
-            full = Unavailable("its own table takes no more", subject=self._host.name)
-            self._decide_locally(batch, on_decided, [full] * len(batch.mails))
+            error_if_full = Unavailable("its own table takes no more", subject=self._host.name)
+            self._decide_locally(batch, on_decided, [error_if_full] * len(batch.mails))
         elif local is not None and local.may_have_records:
             self._merge_and_propose(local, batch, on_decided)
         else:
@@ -113,7 +115,7 @@ class Decider:
         unmerged = [at for at, command in enumerate(batch.commands) if local.may_have(command[KEY_AT])]
         if len(unmerged) < len(batch.mails):
             self._propose(batch.without(unmerged), on_decided)
-        merged_by = time.monotonic() + self._cluster_seconds(batch.current, seconds_until(batch.end))
+        merged_by = time.monotonic() + self._seconds_to_wait(batch.current, seconds_until(batch.end))
         for at in unmerged:
             local.merge_first(batch.commands[at][KEY_AT], merged_by, partial(on_merged, batch.part([at])))
 
@@ -122,13 +124,13 @@ class Decider:
         on_results = partial(self._on_results, batch, on_decided)
         ids = batch.request_ids if any(batch.request_ids) else None
         try:
-            seconds = self._cluster_seconds(batch.current, seconds_until(batch.end))
+            seconds = self._seconds_to_wait(batch.current, seconds_until(batch.end))
             submit_many(self._host, NAME, batch.commands, on_results, ids=ids, deadline=seconds)
         except RaftclusterError as error:
             count = len(batch.mails)
             on_results([None] * count, {at: copy(error) for at in range(count)})
 
-    def _cluster_seconds(self, current: SettingsRevision, deadline: float) -> float:
+    def _seconds_to_wait(self, current: SettingsRevision, deadline: float) -> float:
         """Return how many seconds of its `deadline` a check waits for the cluster.
 
         A check is submitted even if waiting is of no use. Its answer then comes from the tick thread like any other, so

@@ -6,18 +6,20 @@ only where it can change the answer:
 ===================================  ==========  ====================================================================
 the mail                             look-up     changes
 ===================================  ==========  ====================================================================
-is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, and the mail is greylisted
-comes from an unsuspicious name      DNSBL       listed: it is greylisted
-has passed as a correspondent's      SPF         fail, softfail: it is greylisted
-has just been deferred               SPF, DNSBL  pass, not listed: it is exempt, or checked again with its pool, or
-                                                 as a correspondent's
+is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, so the mail is not exempt
+comes from an unsuspicious name      DNSBL       the client is on a block list: the mail is not exempt
+has passed as a correspondent's      SPF         fail, softfail: it has to wait
+has just been deferred               SPF, DNSBL  pass, on no block list: it is exempt, or is checked again with its
+                                                 pool, or as a correspondent's
 ===================================  ==========  ====================================================================
 
 The first two are the conditional exemptions of stage 1, and have had no command yet. The other two are checked a second
 time, and DNS is not asked about the verdict of that *repetition*. Without an answer from DNS, nothing changes.
 
-If the node has the SPF record of the sender's domain in memory, stage 1 has put the pool into the first command, and a
-deferral is final.
+If the node has the SPF record of the sender's domain in memory, stage 1 has found the pool already, and a deferral is
+final. Otherwise it has set `is_spf_open` in the mail's findings.
+
+A mail that goes round again is not screened again, so newer settings do not exempt it.
 """
 
 from __future__ import annotations
@@ -195,14 +197,17 @@ class _DnsReview:
         def on_repeated(answer: Answer) -> None:
             if not isinstance(answer, Verdict) or (answer.degraded and settings.on_unavailable != "local"):
                 answer = deferral
-            # Unless the pool has tried before, the repetition has only found the record of this very attempt.
+            # The second answer counts only if it passes, or shortens the wait by more than the second that is lost
+            # to rounding. Otherwise it has only found the record of this very attempt, and would call that "early".
             left_by_now = deferral.seconds_left - (time.monotonic() - deferred_at)
             on_answer(deferral if answer.seconds_left > max(0.0, left_by_now - 1) else answer)
 
         if facts.spf.result != "pass":
             on_answer(deferral)
         elif not findings.must_wait and is_exempt(settings, mail, facts):
-            if current.has_aliases:  # The record must not go on waiting for a retry that never comes.
+            # The record must not go on waiting for a retry that never comes. So a repetition passes it, and the
+            # cluster counts that pass. Without aliases this is impossible, and the node counts the mail as exempt.
+            if current.has_aliases:
                 vouched = findings._replace(pool=facts.spf.domains[0], is_vouched=True)
                 self._repeat(waiting, vouched, lambda _: on_answer(exempt(SPF)))
             else:
