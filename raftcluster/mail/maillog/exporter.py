@@ -37,8 +37,8 @@ from raftcluster.storage.directory import replace_file
 from raftcluster.transport import outbound, sockets
 from raftcluster.transport.sockets import Socket
 
-MAILLOG_EXPORT_GROUP: Final = 128
-"""This many entries are exported together. Their formatting blocks the interpreter's other threads for 1 ms."""
+MAILLOG_EXPORT_GROUP: Final = 32
+"""This many entries are sent back to back. Many more would overflow the usual buffer of a receiver of datagrams."""
 
 
 log = logging.getLogger("raftcluster.maillog")
@@ -224,7 +224,7 @@ class Exporter(Background):
             if entries := [entry for line in group if (entry := parse(line)) is not None]:
                 self._send(target, entries)
             if len(lines) > 2 * MAILLOG_EXPORT_GROUP:  # a backlog
-                self._closed.wait(time.monotonic() - began)
+                self._closed.wait(max(time.monotonic() - began, target.least_pause))
         if not self._changed.is_set():
             self._sent = max(self._sent, last)
         return bool(lines)

@@ -23,6 +23,8 @@ DIAL_SECONDS: Final = 10.0
 FINISH_SECONDS: Final = 2.0
 PROBE_SECONDS: Final = 0.2
 """The time for a host to report that its UDP port is closed, and the pause before a busy log daemon is tried again."""
+DATAGRAM_PAUSE_SECONDS: Final = 0.002
+"""A backlog pauses this long after each group of datagrams, because a slow receiver drops them without a word."""
 
 
 class ExportTarget(ABC):
@@ -32,6 +34,8 @@ class ExportTarget(ABC):
     """Entries that were accepted this long ago have arrived."""
     resend_bytes = 0
     """So have entries before the last `resend_bytes`."""
+    least_pause = 0.0
+    """In a backlog, the receiver needs this many seconds after each group of entries."""
 
     @abstractmethod
     def send(self, entries: Sequence[MailLogEntry], on_blocked: Callable[[], bool]) -> int:
@@ -68,6 +72,7 @@ class SyslogReceiver(ExportTarget):
         self._as_postgrey = as_postgrey
         self._probed = not is_datagram
         self.resend_seconds = 1.0 if is_datagram else 60.0
+        self.least_pause = DATAGRAM_PAUSE_SECONDS if is_datagram else 0.0
 
     def send(self, entries: Sequence[MailLogEntry], on_blocked: Callable[[], bool]) -> int:
         messages = [

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -124,6 +125,28 @@ def test_every_entry_arrives_once_and_in_order(sender: Sender, transport: Receiv
     assert b"mx1.example.org raftcluster " in transport.messages[0] and b"|greylist-rejected|" in transport.messages[0]
     state = sender.state()
     assert (state["state"], state["sent"], state["behind"], state["lost"]) == ("connected", 2_000, 0, 0)
+
+
+@pytest.mark.parametrize("transport", ["udp"], indirect=True)
+def test_a_backlog_of_datagrams_comes_in_bursts_that_fit_a_receivers_buffer(
+    sender: Sender, transport: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Linux's default buffer of 208 KiB holds about 90 of these datagrams."""
+    bursts = []
+    send = target.SyslogReceiver.send
+
+    def note_and_send(receiver: target.SyslogReceiver, entries: Any, on_blocked: Any) -> int:
+        bursts.append((len(entries), time.monotonic()))
+        return send(receiver, entries, on_blocked)
+
+    sender.decide(500)
+    eventually(lambda: sender.state()["state"] == "waiting")
+    monkeypatch.setattr(target.SyslogReceiver, "send", note_and_send)
+    transport.start()
+    eventually(lambda: set(transport.sequences()) == set(range(1, 501)))
+    sizes, starts = zip(*bursts, strict=True)
+    assert max(sizes) <= 45
+    assert min(later - earlier for earlier, later in pairwise(starts)) >= target.DATAGRAM_PAUSE_SECONDS
 
 
 def test_a_receiver_gets_the_entries_of_its_outage(sender: Sender, transport: Receiver) -> None:
