@@ -1,7 +1,10 @@
 """`check_many`, its twins, and single checks that are collected."""
 
 import asyncio
+import sys
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -12,8 +15,10 @@ from raftcluster.internal.host import BatchCompletion, Gathering
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.local.decisions import GROUP
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings
+from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 
 DELAY = Settings().waits().delay
@@ -223,3 +228,44 @@ def test_single_checks_of_one_turn_share_a_batch(host: BatchHost, monkeypatch: p
     (flush,) = soon
     flush()
     assert host.sizes == [3] and answers == ["new"] * 3
+
+
+def test_a_callback_can_submit_the_next_of_two_hundred_exempt_mails(greylist: Greylist) -> None:
+    reasons = []
+
+    def on_verdict(verdict: Verdict, _: object) -> None:
+        reasons.append(verdict.reason)
+        if len(reasons) < 200:
+            greylist.submit(on_verdict, client="192.0.2.7", sender="", recipient="postmaster@example.org")
+
+    greylist.submit(on_verdict, client="192.0.2.7", sender="", recipient="postmaster@example.org")
+    assert reasons == ["role"] * 200
+
+
+def test_the_callback_of_an_exempt_mail_can_end_its_callers_thread(greylist: Greylist) -> None:
+    exempt = {"client": "192.0.2.7", "sender": "", "recipient": "abuse@example.org"}
+    with ThreadPoolExecutor(1) as threads:
+        assert isinstance(threads.submit(greylist.submit, lambda *_: sys.exit(3), **exempt).exception(), SystemExit)
+
+
+def test_a_list_is_decided_alone_as_a_whole(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
+    with closing(Greylist(host, MemoryRows())) as greylist:
+        greylist.configure({"replicate": False})
+        verdicts = greylist.check_many([mail(f"s{number}x") for number in range(3 * GROUP)], deadline=60)
+    assert set(reasons(verdicts)) == {"new"}
+
+
+def test_the_mails_of_a_list_are_decided_in_its_order(host: BatchHost, greylist: Greylist) -> None:
+    greylist.configure({"exempt_roles": False})
+    role = mail("a", recipient="postmaster@example.org")
+    greylist.check_many([role])
+    host.now += DELAY
+    assert reasons(greylist.check_many([role, mail("a")])) == ["waited", "sender"]
+
+
+def test_a_setting_of_another_node_exempts_mail_after_a_second(host: BatchHost, greylist: Greylist) -> None:
+    assert reasons(greylist.check_many([mail("a")])) == ["new"]
+    Greylist(host).configure({"recipients": "opted-in"})
+    eventually(lambda: greylist._settings.due)
+    assert reasons(greylist.check_many([mail("b")])) == ["not-opted-in"]

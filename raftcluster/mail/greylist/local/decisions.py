@@ -53,7 +53,7 @@ log = logging.getLogger("raftcluster.greylist")
 KEPT_MAX: Final = 1_000_000
 """The node keeps at most this many records, about 500 MB. Further new triplets are deferred and not stored."""
 GROUP: Final = 256
-"""A list has at most this many checks. Lists share one write to the disk until they have this many together."""
+"""Lists of checks share one write to the disk until they have this many together."""
 WAITING_MAX: Final = 10_000
 """If this many checks wait for the thread, further mail is deferred at once."""
 RETRY_SECONDS: Final = 1.0
@@ -83,9 +83,12 @@ _Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | 
 """New values by their tables and keys."""
 
 
-class _Decide(NamedTuple):
+class CheckList(NamedTuple):
+    """At most `GROUP` checks under one revision of the settings."""
+
     size: int
     make_request: Callable[[int], CheckRequest]
+    """The background thread gets each check from this, by its index, because the caller may be the tick thread."""
     on_decided: OnDecided
 
 
@@ -120,7 +123,7 @@ class LocalDecisions(Background):
             "aliases": self._aliases,
         }
         """Maps each merge command to the table whose rows it merges, in the order of merging."""
-        self._jobs: SimpleQueue[_Decide | _MergeFirst | _Batch] = SimpleQueue()
+        self._jobs: SimpleQueue[CheckList | _MergeFirst | _Batch] = SimpleQueue()
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._queued_checks = 0
         """This many checks are in the jobs. The lock guards the number."""
@@ -140,14 +143,14 @@ class LocalDecisions(Background):
         """Return the number of records that are not merged yet. Raises `Unavailable` when the node is closed."""
         return len(self._records)
 
-    def decide(self, size: int, make_request: Callable[[int], CheckRequest], on_decided: OnDecided) -> None:
-        """Decide about a list of `size` checks under one revision of the settings.
+    def decide(self, lists: Sequence[CheckList]) -> None:
+        """Decide about all these lists, or about none if too many checks wait already.
 
-        The background thread gets each check from `make_request`, by its index, because the caller may be the tick
-        thread. `on_decided` is called once, on the background thread or before this returns.
+        The callback of each is called once, on the background thread or before this returns.
         """
-        if not self._start(_Decide(size, make_request, on_decided)):
-            on_decided([None] * size)
+        if not self._start(*lists):
+            for each in lists:
+                each.on_decided([None] * each.size)
 
     @property
     def may_have_records(self) -> bool:
@@ -195,8 +198,8 @@ class LocalDecisions(Background):
             self._closed.set()
         super().close()
 
-    def _start(self, job: _Decide | _MergeFirst | None = None) -> bool:
-        """Queue a job, and start the thread if necessary. Return False if that is impossible."""
+    def _start(self, *jobs: CheckList | _MergeFirst) -> bool:
+        """Queue the jobs, and start the thread if necessary. Return False if that is impossible."""
         with self._lock:
             if self._closed.is_set() or self._queued_checks >= WAITING_MAX:
                 return False
@@ -205,12 +208,12 @@ class LocalDecisions(Background):
             except RuntimeError as error:  # The system has no more threads; the next request tries again.
                 self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
                 return False
-            if job is not None:
+            for job in jobs:
                 self._queued_checks += _checks_in(job)
                 self._queue(job)
             return True
 
-    def _queue(self, job: _Decide | _MergeFirst | _Batch) -> None:
+    def _queue(self, job: CheckList | _MergeFirst | _Batch) -> None:
         self._jobs.put(job)
         self.wake()
 
@@ -235,9 +238,9 @@ class LocalDecisions(Background):
                 self._decide(lists)
         self._resume_checks(self._awaited_merges, Unavailable("the node is closed", subject=self._host.name))
 
-    def _take_jobs(self) -> tuple[list[_Decide], bool]:
+    def _take_jobs(self) -> tuple[list[CheckList], bool]:
         """Take queued jobs until they have `GROUP` checks. Return those to decide, and whether a merge has failed."""
-        lists: list[_Decide] = []
+        lists: list[CheckList] = []
         checks = 0
         has_merge_failed = False
         while checks < GROUP and not self._jobs.empty():
@@ -247,7 +250,7 @@ class LocalDecisions(Background):
                 continue
             with self._lock:
                 self._queued_checks -= _checks_in(job)
-            if isinstance(job, _Decide):
+            if isinstance(job, CheckList):
                 lists.append(job)
                 checks += job.size
             else:
@@ -271,7 +274,7 @@ class LocalDecisions(Background):
             self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
         job.on_merged(None)
 
-    def _decide(self, jobs: list[_Decide]) -> int:
+    def _decide(self, jobs: list[CheckList]) -> int:
         """Decide about lists of checks, write their records, then answer. Returns the number of new records."""
         answers: list[Sequence[LocalOutcome] | SettingsRevision] = [[None] * job.size for job in jobs]
         added = 0
@@ -481,8 +484,8 @@ class LocalDecisions(Background):
             self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
 
 
-def _checks_in(job: _Decide | _MergeFirst) -> int:
-    return job.size if isinstance(job, _Decide) else 1
+def _checks_in(job: CheckList | _MergeFirst) -> int:
+    return job.size if isinstance(job, CheckList) else 1
 
 
 def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> list[Value]:

@@ -1,7 +1,8 @@
 """The one way that every check takes, in five stages over a list of mails. A single check is a list of one.
 
-The policy server, the library, workers and `explain` all take it. A setting changes what a stage does, and never selects
-other code. Read `pipeline`, which joins the stages, and `batch`, which they hand on. Then read the stages in order:
+The policy server, the library, workers and `explain` all take it. A setting changes what a stage does, and never
+selects other code. Read `pipeline`, which joins the stages, and `batch`, which they hand on. Then read the stages in
+order:
 
 =================  ===========================================================================================
 `stage1_screen`    sorts out the mail that is invalid or exempt. It gets its answer without a command.

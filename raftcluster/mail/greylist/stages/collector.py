@@ -14,15 +14,17 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import forks
+from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.stages.overdue import OverdueWatch, cluster_seconds, node_seconds
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import SortedOut
 from raftcluster.mail.greylist.stages.stage5_answer import Answering, OnVerdict
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 FLUSH_SECONDS: Final = 0.5
 """If the tick thread has not started the collected checks after this long, the watch for overdue checks does."""
@@ -40,12 +42,14 @@ class Collector:
 
     def __init__(
         self,
+        settings: KnownSettings,
         pipeline: Pipeline,
         answering: Answering,
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
         """`call_soon` runs work on the tick thread."""
+        self._settings = settings
         self._pipeline = pipeline
         self._answering = answering
         self._watch = watch
@@ -57,20 +61,24 @@ class Collector:
         self._collected: deque[_Single] = deque()
         self._bell = Doorbell(self._ask_for_flush)
 
-    def submit(
-        self, current: SettingsRevision, mail: Mail, callback: OnVerdict, source: str, began: float, deadline: float
-    ) -> None:
-        """Check a mail whose caller has been waiting since `began`, which is a moment of `time.monotonic()`.
+    def submit(self, callback: OnVerdict, mail: Mail, source: str, deadline: float) -> None:
+        """Check a mail, as `Greylist.submit` does.
 
-        Raises `Rejected` for an invalid mail, and `Forked` in a forked process. The callback is then not called.
+        Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
         """
+        check_deadline(deadline)
+        began = time.monotonic()
+        current = self._settings.fresh()
         batch, sorted_out = self._pipeline.prepare(current, (mail,))
         if not sorted_out:
             group = (current, source, (began + deadline) // STEP_SECONDS)
             self._collected.append((group, batch, callback, began, deadline))
             self._bell.ring()
-        elif isinstance(error := sorted_out[0], RaftclusterError):
-            raise error
+        elif isinstance(ruling := sorted_out[0], RaftclusterError):
+            raise ruling
+        elif isinstance(ruling, Verdict):
+            self._pipeline.count_exempt([ruling])
+            self._answering.answer_at_once(callback, mail, source, ruling)
         else:
             self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
 

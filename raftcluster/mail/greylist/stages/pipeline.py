@@ -38,7 +38,7 @@ class Pipeline:
         self._screen = screen
         self._packer = packer
         self._decider = decider
-        self._review = Review(dns, self._go_round, self._count_exempt, on_facts)
+        self._review = Review(dns, self._go_round, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
 
@@ -69,8 +69,14 @@ class Pipeline:
             else:
                 answers[place] = ruling
         if answers:
-            self._count_exempt([each for each in answers.values() if isinstance(each, Verdict)])
+            self.count_exempt([each for each in answers.values() if isinstance(each, Verdict)])
             on_answers(list(answers), list(answers.values()))
+
+    def count_exempt(self, verdicts: Sequence[Verdict]) -> None:
+        """Count mails that have passed without a command."""
+        with self._lock:
+            for verdict in verdicts:
+                self._exempt[verdict.reason] += 1
 
     def exempt_counts(self) -> dict[str, int]:
         """Return how many mails were exempt since the start, by reason."""
@@ -81,11 +87,6 @@ class Pipeline:
         """Take a batch from stage 4 back to stage 2."""
         self._packer.pack(batch)
         self._decider.decide(batch, self._review.review)
-
-    def _count_exempt(self, verdicts: Sequence[Verdict]) -> None:
-        with self._lock:
-            for verdict in verdicts:
-                self._exempt[verdict.reason] += 1
 
 
 def _answer_place(on_answers: OnAnswers, place: int, answer: Answer) -> None:

@@ -30,7 +30,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Errors, Host, Outage, submit_many
 from raftcluster.mail.greylist.inherited.records import INHERITED, InheritedRecords
-from raftcluster.mail.greylist.local.decisions import GROUP, LocalDecisions, LocalOutcome
+from raftcluster.mail.greylist.local.decisions import GROUP, CheckList, LocalDecisions, LocalOutcome
 from raftcluster.mail.greylist.machine.check import KEY_AT, CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
@@ -209,14 +209,17 @@ class Decider:
         has_cluster_failed: bool = False,
     ) -> None:
         """Decide by this node's own table. If that is full, `errors` give the verdicts their reasons."""
+        lists = []
         for start in range(0, len(batch.mails), GROUP):
             ats = range(start, min(start + GROUP, len(batch.mails)))
             group = batch.part(ats)
             on_outcomes = partial(self._on_local_outcomes, group, on_decided, pick(errors, ats), has_cluster_failed)
-            if self._local is None:
-                on_outcomes([None] * len(ats))
-            else:
-                self._local.decide(len(ats), partial(self._packer.request_at, group), on_outcomes)
+            lists.append(CheckList(len(ats), partial(self._packer.request_at, group), on_outcomes))
+        if self._local is not None:
+            self._local.decide(lists)
+            return
+        for each in lists:
+            each.on_decided([None] * each.size)
 
     def _on_local_outcomes(
         self,

@@ -8,7 +8,6 @@ after the deadline, it is that of `on_unavailable`. So the callers that wait log
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Sequence
 from typing import cast
 
@@ -31,8 +30,8 @@ WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
 class Answering:
     """Logs answers and calls the callers' callbacks. Any thread may call it.
 
-    Its methods take the mails of a call, and the places and answers of some of them. With an empty `source` they log
-    nothing. A callback is the embedding product's code, so its failure must not end the node's thread.
+    With an empty `source` its methods log nothing. A callback is the embedding product's code, so its failure must not
+    end the node's thread.
     """
 
     def __init__(self, write_log: WriteLog) -> None:
@@ -42,7 +41,7 @@ class Answering:
     def answer_list(
         self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
     ) -> None:
-        """Answer mails of one call of `submit_many`."""
+        """Answer the mails at `places` of one call of `submit_many`."""
         if source:
             self._log(pick(mails, places), answers, source)
         try:
@@ -58,7 +57,7 @@ class Answering:
         places: Sequence[int],
         answers: Sequence[Answer],
     ) -> None:
-        """Answer single checks, each of which has a callback of its own."""
+        """Answer the single checks at `places`, each of which has a callback of its own."""
         if source:
             self._log(pick(mails, places), answers, source)
         for callback, answer in zip(pick(callbacks, places), answers, strict=True):
@@ -67,10 +66,17 @@ class Answering:
                     callback(answer, None)
                 else:
                     callback(None, answer)
-            except BaseException as error:  # One caller must not keep the others from their answers.
-                if not isinstance(error, Exception) and threading.current_thread() is threading.main_thread():
-                    raise  # This is the caller's own thread, and the program is being interrupted.
+            except BaseException:  # One caller must not keep the others from their answers.
                 log.exception("a caller's callback failed")
+
+    def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict) -> None:
+        """Answer a single exempt mail on its caller's own thread, which may be interrupted or ended as usual."""
+        if source:
+            self._log((mail,), (verdict,), source)
+        try:
+            callback(verdict, None)
+        except Exception:
+            log.exception("a caller's callback failed")
 
     def _log(self, mails: Sequence[Mail], answers: Sequence[Answer], source: str) -> None:
         """Log those answers that are verdicts."""
