@@ -94,7 +94,7 @@ def move(greylist: Any, database: Database, folder: Path, *, has_lists: bool, ke
 
 def draw_change(chance: Random) -> dict[str, Any]:
     """Return a change of one setting. None restores its default."""
-    name = chance.choice([*SETTINGS, "replicate", "network4", "training", "clients"])
+    name = chance.choice([*SETTINGS, "replicate", "replicate", "network4", "training", "clients", "delay"])
     return {name: chance.choice([*SETTINGS[name], None])}
 
 

@@ -118,7 +118,7 @@ def draw_senders(chance: Random) -> list[Sender]:
     senders = []
     for number, name in enumerate(NAMES[: chance.choice([6, 12, 12])]):
         usual = draw_sender(chance, number, name)
-        spf = chance.choice([usual.spf, usual.spf, usual.spf, "pass", "provider", "hosts", "macro"])
+        spf = chance.choice([usual.spf, usual.spf, usual.spf, "pass", "fail", "provider", "hosts", "macro"])
         hosts: list[tuple[str, str | None]] = list(usual.hosts)
         if spf in ("pass", "macro", "hosts") and chance.random() < 0.5:  # Only SPF shows that these hosts are one pool.
             hosts = [(f"198.18.{10 * number + 5 * at}.7", chance.choice([hosts[0][1], "unknown"])) for at in (0, 1)]

@@ -22,6 +22,8 @@ from tests.mail.weeks.compared.site import CUT_NODE, LIST_WAYS, SINGLE_WAYS, Sit
 from tests.mail.weeks.desk_site import DAY, HOUR
 
 STEPS = 40
+EXPLAINED = 0.7
+"""This share of the mail is explained before its check. The rest finds the node's caches as they are."""
 SHORTEST_PAUSE = 7
 """Steps are at least this many seconds apart, by when a node has read all changes of its lists and allowed clients."""
 PAUSES = {
@@ -36,6 +38,8 @@ PAUSES = {
     37 * DAY: 0.4,
 }
 """The seconds between two steps, with their weights."""
+OF_GROWN_SITES = ("inherited", "network4", "network6", "clients", "recipients", "replicate")
+"""Some weeks begin without these settings, since release 0.5.2 takes another way under each of them."""
 STRAGGLER = Mail("203.0.114.9", "unknown", "straggler@spf-none.example", "ann@site.example")
 """This mail is decided by a node alone, and comes again before the node has merged its record."""
 
@@ -58,6 +62,8 @@ class Week:
         """This mail comes soon, because somebody has just done something about it."""
         self._transactions: list[tuple[int, Sender, Mail]] = []
         """The node, the sender and the mail of each check of the last step that had an instance."""
+        self._message: tuple[Sender, Mail] | None = None
+        """A message to several recipients that has been sent once."""
         self._instances = count(1)
         self._settings: dict[str, Any] = {}
         """The settings that differ from the defaults."""
@@ -74,24 +80,27 @@ class Week:
         settings.setdefault("auto_allow", chance.choice([1, 2, 5, 5]))  # A week has too few mails to reach the default.
         settings.setdefault("on_unavailable", chance.choice(SETTINGS["on_unavailable"]))
         for name in ("dnsbl", "clients", "replicate", "network4"):  # These change most about a check.
-            if chance.random() < 0.12:
+            if chance.random() < 0.15:
                 settings[name] = chance.choice(SETTINGS[name])
+        is_new_site = chance.random() < 0.35
+        if is_new_site:
+            settings = {name: value for name, value in settings.items() if name not in OF_GROWN_SITES}
         self._take(partial(self._configure, settings))
         if chance.random() < (0.8 if settings.get("recipients") == "opted-in" else 0.3):
             self._take(self._fill_lists)
         planned: dict[int, Callable[[], None]] = {}
-        for _ in range(chance.choice([0, 0, 1, 1, 1, 2])):
+        for _ in range(0 if is_new_site else chance.choice([0, 1, 1, 1, 1, 2])):
             planned[chance.choice([0, 0, 1, 10])] = partial(self._move_in, chance.choice(DATABASES))
         if chance.random() < 0.35:
             began = chance.randrange(11, STEPS - 12)
             planned |= {began: self._cut, began + chance.randint(4, 11): self._heal}
-        changes = chance.choice([0.3, 1, 2])
+        changes = 0.5 if is_new_site else chance.choice([0.5, 1, 2])
         actions = {
             self._send_one: 10,
             self._send_list: 12,
             self._ask_policy: 5,
-            self._send_to_several: 1,
-            self._repeat_transaction: 2,
+            self._send_to_several: 2,
+            self._repeat_transaction: 3,
             self._send_invalid: 1.5,
             self._write_out: 1.2,
             self._change_setting: 1.5 * changes,
@@ -184,45 +193,55 @@ class Week:
         by_worker = self._chance.random() < 0.25
         return "worker " * by_worker, self._site.greylist_of(self._at, by_worker=by_worker)
 
-    def _send_one(self) -> None:
+    def _send_one(self, explained: float = EXPLAINED) -> None:
         sender, mail = self._draw_mail()
-        self._check(sender, self._as_from_a_program(mail))
+        self._check(sender, self._as_from_a_program(mail), explained)
 
-    def _check(self, sender: Sender, mail: Mail, *, is_repeat: bool = False) -> None:
+    def _check(self, sender: Sender, mail: Mail, explained: float = EXPLAINED) -> None:
         who, greylist = self._draw_greylist()
         way = self._chance.choice(SINGLE_WAYS)
         with self._name_server([sender]):
-            said = self._explain(greylist, mail) if not is_repeat and self._chance.random() < 0.7 else None
+            said = self._explain(greylist, mail) if self._chance.random() < explained else None
             verdict = self._site.check(greylist, way, mail)
         self._note(f"{who}{way} {mail!a}", verdict)
         self._conclude([(sender, mail)], [said], [verdict])
 
     def _send_to_several(self) -> None:
-        """Check the recipients of one message, of which only one may get the header."""
-        sender, mail = self._draw_mail()
-        others = [each.recipient for _, each in self._deferred if each.sender == mail.sender]
+        """Check the recipients of a new message or of its retry, of which only one may get the header."""
+        is_retry = self._message is not None
+        sender = self._chance.choice([each for each in self._senders if not each.is_slow])
+        sender, mail = self._message or (sender, sender.write(self._chance))
+        self._message = None if is_retry else (sender, mail)
         instance = f"i.{next(self._instances)}"
-        recipients = list(dict.fromkeys([mail.recipient, *others, *sender.recipients]))[: 1 if sender.is_slow else 3]
-        for recipient in {each.lower().rstrip("."): each for each in recipients}.values():
+        for recipient in ("dana@site.example", "eric@third.example", "fred@site.example"):
             self._check(sender, mail._replace(recipient=recipient, instance=instance))
             self._site.end_waits(self._at)
 
     def _repeat_transaction(self) -> None:
         """Check mail of the last step again with the same instance, and so with the same request id."""
-        transactions = self._transactions[:3]
-        for _, sender, mail in transactions:
-            self._check(sender, mail, is_repeat=True)
-        self._transactions = []
-        if not transactions:
+        sent = list({sender.name: (sender, mail) for _, sender, mail in self._transactions}.values())
+        way = self._chance.choice([*LIST_WAYS, "singly", "singly"])
+        if not sent:
             self._send_one()
+        elif way == "singly":
+            for sender, mail in sent[:3]:
+                self._check(sender, mail, explained=0)
+        else:
+            who, greylist = self._draw_greylist()
+            mails = [mail for _, mail in sent]
+            with self._name_server([sender for sender, _ in sent]):
+                verdicts = self._site.check_list(greylist, way, mails)
+            self._note(f"{who}{way} {mails!a}", verdicts)
+            self._conclude(sent, [None] * len(sent), verdicts)
+        self._transactions = []
 
-    def _send_list(self) -> None:
+    def _send_list(self, explained: float = EXPLAINED) -> None:
         chance = self._chance
         who, greylist = self._draw_greylist()
         way = chance.choice(LIST_WAYS)
         sent = [(sender, self._as_from_a_program(mail)) for sender, mail in self._draw_mails(chance.choice([3, 8, 16]))]
         with self._name_server([sender for sender, _ in sent]):
-            said = [self._explain(greylist, mail) if chance.random() < 0.7 else None for _, mail in sent]
+            said = [self._explain(greylist, mail) if chance.random() < explained else None for _, mail in sent]
             for (sender, mail), explanation in list(zip(sent, said, strict=True)):
                 if explanation and _can_repeat(sender, mail, explanation) and chance.random() < 0.25:
                     # A command without a request id may overtake one that has one, so the two are not mixed.
@@ -241,7 +260,7 @@ class Week:
         if isinstance(verdicts, list):
             self._conclude(sent, said, [each for place, each in enumerate(verdicts) if place != flawed])
 
-    def _ask_policy(self) -> None:
+    def _ask_policy(self, explained: float = EXPLAINED) -> None:
         chance = self._chance
         drawn = self._draw_mails(chance.choice([1, 1, 6]))
         sent = [(sender, mail._replace(client_name=mail.client_name or "unknown")) for sender, mail in drawn]
@@ -249,7 +268,8 @@ class Week:
         greylist = self._site.greylist_of(self._at)
         with self._name_server([sender for sender, _ in sent]):
             said = [
-                self._explain(greylist, _as_policy_reads(mail)) if chance.random() < 0.7 else None for mail in mails
+                self._explain(greylist, _as_policy_reads(mail)) if chance.random() < explained else None
+                for mail in mails
             ]
             if chance.random() < 0.1:
                 mails.append(self._lone_mail()._replace(client=chance.choice(["nonsense", "unknown", ""])))
@@ -316,7 +336,8 @@ class Week:
     def _write_out(self) -> None:
         """Have local users write to some senders, who become correspondents."""
         self._leave_cut_node()
-        for sender in self._chance.sample(self._senders, 3):
+        forged = [each for each in self._senders if "fail" in each.domain]
+        for sender in self._chance.sample(self._senders, 2) + forged[:2]:
             mail = sender.write(self._chance)
             self._expected.append((sender, mail))
             self._add_correspondent(mail)
@@ -351,8 +372,16 @@ class Week:
         self._note(f"configure {changes}", outcome_of(lambda: site.greylist_of(self._at).configure(changes)))
         if not changes.keys() <= IN_THE_COMMAND:
             self._spread_settings()
+        else:
+            self._send_under_former_settings()
         if is_merge:
             self._merge()
+
+    def _send_under_former_settings(self) -> None:
+        """Send mail to the other node, before anything has made it read the new settings."""
+        self._at = 1 - self._at
+        self._site.sync(self._at)
+        self._chance.choice([self._send_one, self._send_list, self._ask_policy])(explained=0)
 
     def _spread_settings(self) -> None:
         self._site.sync(1 - self._at)
