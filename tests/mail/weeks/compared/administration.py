@@ -33,7 +33,7 @@ SETTINGS: dict[str, list[Any]] = {
     "clients": ["suspicious"],
     "dnsbl": [BLOCK_LIST, f"{EMPTY_BLOCK_LIST}, {BLOCK_LIST}"],
     "exempt_roles": [False],
-    "inherited": ["triplet/24/64/1798400000", "postgrey/24/64/1700000000"],
+    "inherited": ["triplet/24/64/1900000000", "postgrey/24/64/1700000000"],
     "access_line_delay": [0, 600],
 }
 """Values for every setting."""

@@ -32,7 +32,7 @@ from raftcluster.testing import Cluster
 from tests.mail.weeks.compared import surroundings
 from tests.mail.weeks.compared.surroundings import START, Part, Surroundings
 from tests.mail.weeks.compared.zones import Zones
-from tests.mail.weeks.desk_site import DeskSite, pretend_member_address
+from tests.mail.weeks.desk_site import HOUR, DeskSite, pretend_member_address
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.policy_client import PolicyClient, request
 
@@ -40,6 +40,7 @@ SINGLE_WAYS = ("check", "acheck", "submit")
 LIST_WAYS = ("check_many", "acheck_many", "submit_many")
 CUT_NODE = 1
 _COUNTERS_OF_A_NODE = ("degraded", "unshared", "exempt")
+_SHORTEST_WINDOW = 2 * HOUR
 _MERGES = 5
 """A node merges its own records, clients and aliases one after the other, and may have begun a merge before."""
 _TIMING = Timing(heartbeat=0.02, election_min=0.07, election_max=0.08, check_quorum=60, compare=math.inf)
@@ -103,10 +104,13 @@ class Site(DeskSite):
 
     # --- Time and faults
 
+    def advance(self, seconds: float) -> None:
+        super().advance(seconds)
+        self._surroundings.seconds += seconds
+
     def begin_step(self, seconds: int, at: int) -> None:
         """Let time pass, and have this node apply all that has happened."""
         self.advance(seconds)
-        self._surroundings.seconds += seconds
         self._step_times.append(time.time())
         self.sync(at if self.has_quorum(at) else 0)
 
@@ -196,6 +200,8 @@ class Site(DeskSite):
             return said
         for part in (said, said["client"]):
             part.update({name: _second(value) for name, value in part.items() if name.endswith("_ms")})
+        if self.second - (said["alone_first_seen_ms"] or 0) >= _SHORTEST_WINDOW:
+            said["alone_first_seen_ms"] = None  # It shows even an expired record, until a thread has deleted that.
         said["seen_by"] = sorted(
             (self._name(each["node"]), each["deferred"], each["passed"]) for each in said["seen_by"]
         )

@@ -38,7 +38,8 @@ PAUSES = {
     37 * DAY: 0.4,
 }
 """The seconds between two steps, with their weights."""
-OF_GROWN_SITES = ("inherited", "network4", "network6", "clients", "recipients", "replicate")
+WIDTHS = ("network4", "network6")
+OF_GROWN_SITES = ("inherited", *WIDTHS, "clients", "recipients", "replicate")
 """Some weeks begin without these settings, since release 0.5.2 takes another way under each of them."""
 STRAGGLER = Mail("203.0.114.9", "unknown", "straggler@spf-none.example", "ann@site.example")
 """This mail is decided by a node alone, and comes again before the node has merged its record."""
@@ -82,6 +83,8 @@ class Week:
         for name in ("dnsbl", "clients", "replicate", "network4"):  # These change most about a check.
             if chance.random() < 0.15:
                 settings[name] = chance.choice(SETTINGS[name])
+        if settings.get("clients") == "suspicious" and chance.random() < 0.6:
+            settings["dnsbl"] = SETTINGS["dnsbl"][0]
         is_new_site = chance.random() < 0.35
         if is_new_site:
             settings = {name: value for name, value in settings.items() if name not in OF_GROWN_SITES}
@@ -91,6 +94,10 @@ class Week:
         planned: dict[int, Callable[[], None]] = {}
         for _ in range(0 if is_new_site else chance.choice([0, 1, 1, 1, 1, 2])):
             planned[chance.choice([0, 0, 1, 10])] = partial(self._move_in, chance.choice(DATABASES))
+        if chance.random() < 0.2:
+            planned[9] = partial(self._configure, {name: chance.choice(SETTINGS[name]) for name in WIDTHS})
+        if settings.get("replicate") is False and chance.random() < 0.5:
+            planned[8] = partial(self._configure, {"delay": 600})
         if chance.random() < 0.35:
             began = chance.randrange(11, STEPS - 12)
             planned |= {began: self._cut, began + chance.randint(4, 11): self._heal}
@@ -459,6 +466,7 @@ class Week:
         mail = STRAGGLER._replace(sender=f"x{next(self._stragglers)}{STRAGGLER.sender}")
         self._straggler = mail
         self._note(f"check {mail!a}", self._site.check(self._site.greylist_of(self._at), "check", mail))
+        self._site.advance(SHORTEST_PAUSE)
 
     def _merge(self) -> None:
         site = self._site
