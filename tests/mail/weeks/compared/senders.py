@@ -143,7 +143,9 @@ def draw_senders(chance: Random) -> list[Sender]:
         if hosts[0][0].startswith(SLOW_NETWORK):  # DNS is asked only about addresses that have the sender's domain.
             styles = [each if "{domain}" in each else "{name}@{domain}" for each in styles]
         senders.append(Sender(name, f"{name}.spf-{spf}.example", hosts, styles, _some(chance, RECIPIENTS, 3)))
-    return senders
+    # Only the block list makes this server suspicious. Chance would rarely bring that together with the settings.
+    listed = [(f"198.18.200.{LISTED_HOST}", "mail.mona-post.com")]
+    return [*senders, Sender("mona", "mona.spf-none.example", listed, ["{name}@{domain}"], ["ann@site.example"])]
 
 
 def recorded_senders(chance: Random, passed: Path) -> list[Sender]:
