@@ -111,8 +111,6 @@ class InheritedRecords:
 
     def keys(self, settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings]) -> list[Sequence[bytes]]:
         """Return the keys to look up for each mail, by the schemes that have not ended."""
-        if not settings.inherited:
-            return [()] * len(mails)
         return inherited_keys(settings, mails, findings, self._now)
 
     def adopt(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.mail.greylist.dns.nameservers import packed_address
 from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet, find_problem
@@ -41,12 +42,12 @@ def to_ascii(text: str) -> str:
 
 
 def to_number(address: str) -> tuple[int, int]:
-    """Return the IP version and the address as a number, like `rules.client_bits` but faster for IPv4."""
+    """Return the IP version and the address as a number, like `rules.client_bits` but faster."""
     try:
-        a, b, c, d = address.split(".")
-        return 4, NUMBERS[a] << 24 | NUMBERS[b] << 16 | NUMBERS[c] << 8 | NUMBERS[d]
-    except (KeyError, ValueError):
+        packed = packed_address(address)
+    except (OSError, ValueError):
         return rules.client_bits(address)
+    return 4 if len(packed) == 4 else 6, int.from_bytes(packed)
 
 
 def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:

@@ -37,7 +37,8 @@ class AllowedClients:
         self._machine = machine
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         """This lock is never held while waiting for the tick thread."""
-        self._keys: set[bytes] = set()
+        self.keys: set[bytes] = set()
+        """These are the keys of the clients that are believed to be allowed."""
         self._last_sequence = 0
         """The sequence of the last key that was read."""
         self._is_stale = True
@@ -49,11 +50,6 @@ class AllowedClients:
     def late(self) -> bool:
         """True if `refresh` must be called before a check."""
         return self._is_stale and time.monotonic() >= self._next_read_at + LATE_SECONDS - LOOK_SECONDS
-
-    @property
-    def is_empty(self) -> bool:
-        """True if `allow` is false for every network."""
-        return not self._keys
 
     def refresh(self) -> None:
         """Read the new keys, page by page. Waits for the tick thread."""
@@ -69,7 +65,7 @@ class AllowedClients:
                 return
             with self._lock:
                 if self._last_sequence == reached:  # Otherwise another thread has read the same page.
-                    self._keys.update(keys)
+                    self.keys.update(keys)
                     self._last_sequence = last
             more = len(keys) == limits.SCAN_ROWS
 
@@ -80,18 +76,18 @@ class AllowedClients:
         )
 
     def allow(self, network: bytes) -> bool:
-        return bool(self._keys) and client_key(network) in self._keys
+        return bool(self.keys) and client_key(network) in self.keys
 
     def note_results(self, commands: Sequence[bytes], results: Sequence[Value]) -> None:
         """Drop the clients that the state machine has not allowed, and read new ones if that is due.
 
         The tick thread calls this, so the read does not wait.
         """
-        if self._keys:
+        if self.keys:
             for command, result in zip(commands, results, strict=True):
                 if command[FLAGS_AT] & CLIENT and type(result) is bytes and result[0] != SERVED:
                     with self._lock:
-                        self._keys.discard(_client_key_in(command))
+                        self.keys.discard(_client_key_in(command))
         if self._is_stale and time.monotonic() >= self._next_read_at:
             self.refresh()
 

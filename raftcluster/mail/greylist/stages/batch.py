@@ -39,7 +39,10 @@ class MailBatch:
     request_ids: Sequence[bytes | None] = ()
     """A mail has a request id if its caller has named the SMTP transaction."""
     inherited_keys: Sequence[Sequence[bytes]] = ()
-    """These are the keys under which a previous greylister may have stored the mail."""
+    """These are the keys under which a previous greylister may have stored each mail.
+
+    At a site that has had none, this sequence stays empty.
+    """
 
     # These are set when the batch is started.
     on_answers: OnAnswers = _not_started
@@ -58,7 +61,7 @@ class MailBatch:
             pick(self.findings, ats),
             pick(self.commands, ats),
             pick(self.request_ids, ats),
-            pick(self.inherited_keys, ats),
+            self.inherited_keys and pick(self.inherited_keys, ats),
             self.on_answers,
             self.end,
         )

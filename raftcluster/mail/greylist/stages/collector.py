@@ -135,5 +135,5 @@ def _joined(singles: Sequence[MailBatch]) -> MailBatch:
         [each.findings[0] for each in singles],
         [each.commands[0] for each in singles],
         [each.request_ids[0] for each in singles],
-        [each.inherited_keys[0] for each in singles],
+        singles[0].inherited_keys and [each.inherited_keys[0] for each in singles],
     )

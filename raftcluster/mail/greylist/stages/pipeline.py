@@ -37,6 +37,7 @@ class Pipeline:
         """`on_facts` is told each answer of DNS that a check uses."""
         self._screen = screen
         self._packer = packer
+        self._allowed_clients = packer.allowed_clients
         self._decider = decider
         self._review = Review(dns, self._go_round, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
@@ -49,7 +50,8 @@ class Pipeline:
         """
         batch, sorted_out = self._screen.screen(current, mails)
         if batch.mails:
-            self._packer.refresh(current)
+            if current.auto_allow and self._allowed_clients.late:
+                self._allowed_clients.refresh()
             self._packer.pack(batch)
         return batch, sorted_out
 

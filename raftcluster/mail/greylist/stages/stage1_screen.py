@@ -38,7 +38,7 @@ from raftcluster.mail.greylist.machine.rules import PASS, network_of, normal_sen
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import NO_FINDINGS
 from raftcluster.mail.greylist.stages.answer_sheet import check_types
-from raftcluster.mail.greylist.stages.batch import MailBatch
+from raftcluster.mail.greylist.stages.batch import MailBatch, pick
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
@@ -67,13 +67,19 @@ class Screen:
         self._dns = dns
         self.members: frozenset[str] = frozenset()
         """These are the addresses of the other members."""
-        self._latest: tuple[Rules, Sieve] | None = None
+        self._latest = self._make_rules(SettingsRevision(0, {}), ListIndex((), 0))
+        """These are the rules that were used last, and their sieve."""
 
     def screen(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
         """Return the batch of the mails that are to be decided, and what has become of the others."""
-        rules, sieve = self._rules_under(current)
+        index = self._lists.index()
+        rules, sieve = self._latest
+        if rules.current is not current or rules.index is not index or rules.members is not self.members:
+            rules, sieve = self._latest = self._make_rules(current, index)
+
+        places: Sequence[int] = range(len(mails))
         sorted_out: SortedOut = {}
-        listed = set()
+        listed: list[int] = []
         for place in sieve.concerned(mails):
             try:
                 ruling = rules.rule(mails[place])
@@ -83,29 +89,19 @@ class Screen:
             if not isinstance(ruling, str):
                 sorted_out[place] = ruling
             elif ruling == LISTED:
-                listed.add(place)
-
-        places: Sequence[int] = range(len(mails))
+                listed.append(place - len(sorted_out))  # This is its index in the batch.
         if sorted_out:
             places = [place for place in places if place not in sorted_out]
-            mails = [mails[place] for place in places]
+            mails = pick(mails, places)
+
         findings = [NO_FINDINGS] * len(mails) if self._dns is None else self._dns.findings(current, mails)
-        if listed:
-            findings = [
-                each._replace(must_wait=True) if place in listed else each
-                for place, each in zip(places, findings, strict=True)
-            ]
+        for at in listed:
+            findings[at] = findings[at]._replace(must_wait=True)
         return MailBatch(current, places, mails, findings), sorted_out
 
-    def _rules_under(self, current: SettingsRevision) -> tuple[Rules, Sieve]:
-        index = self._lists.index()
-        if (latest := self._latest) is not None:
-            rules = latest[0]
-            if rules.current is current and rules.index is index and rules.members is self.members:
-                return latest
+    def _make_rules(self, current: SettingsRevision, index: ListIndex) -> tuple[Rules, Sieve]:
         rules = Rules(current, index, self.members, self._dns)
-        latest = self._latest = rules, Sieve(rules, Mail, BLOCK_SHIFT, CHECK_PARTS)
-        return latest
+        return rules, Sieve(rules, Mail, BLOCK_SHIFT, CHECK_PARTS)
 
 
 class Rules:
@@ -176,10 +172,10 @@ class Rules:
     # `SILENT` for each mail about whose parts all answers are False. A True that was not needed only costs time.
 
     def concerns_client(self, client: str) -> bool:
-        """Return True if a client is invalid, or the lists have an entry about it."""
+        """Return True if a client may be invalid, or the lists have an entry about it."""
         try:
-            _check_client(client)
-        except Rejected:
+            packed_address(client)
+        except (OSError, ValueError):
             return True
         return self.index.has_client(client)
 

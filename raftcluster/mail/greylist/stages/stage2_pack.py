@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from struct import unpack
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from raftcluster.mail.greylist.dns.nameservers import packed_address
 from raftcluster.mail.greylist.envelope.addresses import RecipientForms, plain_sender, recipient_forms, service_of
@@ -34,15 +34,10 @@ class Packer:
     def __init__(self, node_id: str, allowed_clients: AllowedClients, inherited: InheritedRecords) -> None:
         self._node_id = node_id
         self._node = node_label(node_id)
-        self._allowed_clients = allowed_clients
+        self.allowed_clients = allowed_clients
         self._inherited = inherited
         self._latest: tuple[SettingsRevision, CheckPacker] | None = None
         """These are the settings that were used last, and the extension's packer for them."""
-
-    def refresh(self, current: SettingsRevision) -> None:
-        """Read the allowed clients again if that is overdue. This may wait briefly for the tick thread."""
-        if current.auto_allow and self._allowed_clients.late:
-            self._allowed_clients.refresh()
 
     def pack(self, batch: MailBatch) -> None:
         """Fill in the commands, the request ids and the inherited keys of a batch. This never waits."""
@@ -50,7 +45,7 @@ class Packer:
         latest = self._latest
         if latest is None or latest[0] is not current:
             latest = self._latest = current, CheckPacker(self._node_id, self._node, Parts(current), Format())
-        allow = None if self._allowed_clients.is_empty else self._allowed_clients.allow
+        allow = self.allowed_clients.allow if self.allowed_clients.keys else None
         commands, request_ids = latest[1].pack(batch.mails, batch.findings, allow)
         if not all(commands):
             for at, command in enumerate(commands):
@@ -58,13 +53,14 @@ class Packer:
                     request = self.request_at(batch, at)
                     commands[at] = request.command
                     request_ids[at] = request.request_id
-        batch.commands = cast("list[bytes]", commands)
+        batch.commands = commands  # type: ignore[assignment]  # None is no longer among them.
         batch.request_ids = request_ids
-        batch.inherited_keys = self._inherited.keys(current.settings, batch.mails, batch.findings)
+        if current.settings.inherited:
+            batch.inherited_keys = self._inherited.keys(current.settings, batch.mails, batch.findings)
 
     def request(self, current: SettingsRevision, mail: Mail, findings: Findings = NO_FINDINGS) -> CheckRequest:
         """Return the check of a valid mail with all its parts, for those who read the records by themselves."""
-        return CheckRequest(self._node_id, self._node, current, mail, self._allowed_clients.allow, findings)
+        return CheckRequest(self._node_id, self._node, current, mail, self.allowed_clients.allow, findings)
 
     def request_at(self, batch: MailBatch, at: int) -> CheckRequest:
         """Return the `request` for a mail of a batch."""
@@ -94,8 +90,12 @@ class Parts:
 
     def networks(self, client: str) -> bytes:
         """Return the different networks of a client under the `widths`, with spaces between them."""
-        networks = [_ipv6_network(client, six) or network_of(client, four, six) for four, six in self.widths]
-        return b" ".join(dict.fromkeys(networks))
+        networks: list[bytes] = []
+        for four, six in self.widths:
+            network = _ipv6_network(client, six) or network_of(client, four, six)
+            if network not in networks:
+                networks.append(network)
+        return b" ".join(networks)
 
     def name(self, name: str | None, client: str) -> tuple[bytes, bool, bool]:
         """Return a name's pool, whether it must wait longer, and whether both are independent of the address."""
