@@ -19,6 +19,7 @@ from raftcluster.mail.greylist.inherited.records import INHERITED_LOOK_UPS
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
+from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.helpers import SEED, eventually, free_ports
 from tests.support.local_host import LocalHost
@@ -95,6 +96,20 @@ def test_nothing_is_looked_up_after_the_end_of_the_scheme() -> None:
     greylist.submit_many(lambda places, _: answered.extend(places), mails)
     assert answered == [0, 0]
     assert soon == []
+
+
+def test_the_first_check_after_the_end_of_the_scheme_agrees_with_its_explanation() -> None:
+    host = LocalHost([GreylistMachine(), ListsMachine()])
+    greylist = Greylist(host)
+    mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+    greylist.configure({"inherited": f"sqlgrey/24/64/{host.now // 1000 + 60}"})
+    key, _ = KeyScheme("sqlgrey", 24, 64).keys(**mail)
+    record = Record(host.now, host.now, host.now + 10**8, True, ((b"former\0\0", 0, 1),), b"")
+    host.propose("greylist", ["merge", [[key, 0, record.pack()]]])
+    assert greylist.explain(**mail)["rule"] == "inherited"
+    host.now += 60_000
+    assert greylist.explain(**mail)["rule"] == "new"
+    assert greylist.check(**mail).reason == "new"
 
 
 SENDER_PARTS = [

@@ -69,7 +69,11 @@ def inherited_keys(
 def read_inherited(request: CheckRequest, tables: ReadTables, now: int) -> Record | None:
     """Return the inherited record by which a triplet passes, if any."""
     [keys] = inherited_keys(request.current.settings, [request.mail], [request.findings], now)
-    return _not_forgotten(request, _read_passing(request.key, keys, tables, now), tables, now)
+    triplet = pack_triplet(request.network, request.sender, request.recipient)
+    for record in _read_passing(request.key, keys, tables, now):
+        if not ActiveTombstones(tables, now).covers(request.key, record.first, triplet):
+            return record
+    return None
 
 
 def _read_passing(key: bytes, keys: Sequence[bytes], tables: ReadTables, now: int) -> list[Record]:
@@ -82,15 +86,6 @@ def _read_passing(key: bytes, keys: Sequence[bytes], tables: ReadTables, now: in
                 passing.append(record)
     own = read_record(tables, key) if passing else None
     return [] if own is not None and own.passed and now < own.expires else passing
-
-
-def _not_forgotten(request: CheckRequest, records: list[Record], tables: ReadTables, now: int) -> Record | None:
-    """Return the first of the records that no tombstone keeps from counting for this triplet."""
-    triplet = pack_triplet(request.network, request.sender, request.recipient)
-    for record in records:
-        if not ActiveTombstones(tables, now).covers(request.key, record.first, triplet):
-            return record
-    return None
 
 
 class InheritedRecords:
@@ -176,9 +171,10 @@ class InheritedRecords:
         self._now = now
         rows: dict[int, Value] = {}
         for at in ats:
-            if passing := _read_passing(look_up.commands[at][KEY_AT], look_up.keys[at], tables, now):
+            # The keys rule out nearly all mail. The whole rule then decides, as it does for `explain`.
+            if _read_passing(look_up.commands[at][KEY_AT], look_up.keys[at], tables, now):
                 request = look_up.make_request(at)
-                if found := _not_forgotten(request, passing, tables, now):
+                if found := read_inherited(request, tables, now):
                     counters = ((node_label(self._host.id), 0, 1),)
                     expires = now + request.current.waits.life
                     record = Record(min(found.first, now), now, expires, True, counters, request.triplet)
