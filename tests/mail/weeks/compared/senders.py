@@ -57,7 +57,7 @@ FLAWS: tuple[dict[str, Any], ...] = (
     *({"sender": each} for each in (None, 7, "\ud800@b.example")),
     *({"client_name": each} for each in (7, b"mail.google.com", "\ud800.example", "x" * 300)),
     *({"instance": each} for each in (7, b"7", "\ud800")),
-    *({"helo": each} for each in (7, None, b"helo.example")),
+    *({"helo": each} for each in (None, b"helo.example")),
     {"client": "", "recipient": ""},
     {"client": "nonsense", "authenticated": True},
     {"client": "nonsense", "recipient": "postmaster@site.example"},
@@ -68,7 +68,8 @@ FLAWS: tuple[dict[str, Any], ...] = (
 )
 """Changes that make a mail invalid, or nearly so.
 
-An address as a `bytearray` is not among them: `check_many` of release 0.5.2 takes it only without the C extension.
+An address as a `bytearray` and a number as `helo` are not among them. `check_many` of release 0.5.2 takes or rejects
+them depending on the settings, the lists and the C extension.
 """
 
 

@@ -1,6 +1,6 @@
 """Generates a week at a site, plays it, and writes down all that the site shows after each step.
 
-A list does not promise in which order its mails are decided. So no two mails of a list have the same sender or network,
+Release 0.5.2 does not decide the mails of a list in order. So no two mails of a list have the same sender or network,
 unless one is an exact repeat of the other.
 """
 
@@ -376,6 +376,8 @@ class Week:
         is_merge = self._settings.get("replicate") is False and changes.get("replicate", False) is not False
         if is_merge:
             self._send_straggler()
+        if changes.keys() <= IN_THE_COMMAND:
+            self._freshen_other_node()
         self._note(f"configure {changes}", outcome_of(lambda: site.greylist_of(self._at).configure(changes)))
         if not changes.keys() <= IN_THE_COMMAND:
             self._spread_settings()
@@ -383,6 +385,15 @@ class Week:
             self._send_under_former_settings()
         if is_merge:
             self._merge()
+
+    def _freshen_other_node(self) -> None:
+        """Have the other node read its settings just before they change, so that its next check has the former ones.
+
+        Release 0.5.2 goes on with older settings for most mail, but reads them for mail to a role address.
+        """
+        other = 1 - self._at
+        mail = self._lone_mail()._replace(recipient="postmaster@site.example", authenticated=True)
+        self._site.check(self._site.greylist_of(other), "check", mail)
 
     def _send_under_former_settings(self) -> None:
         """Send mail to the other node, before anything has made it read the new settings."""
