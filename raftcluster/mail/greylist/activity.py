@@ -62,8 +62,15 @@ class Activity:
         self._passes: deque[tuple[float, Mail]] = deque(maxlen=ACTIVITY_PASSES)
 
     def add(self, mail: Mail, verdict: Verdict) -> None:
-        """Count a check."""
-        self.add_many((mail,), (verdict,))
+        """Count a check as `add_many` does, at half the cost of a batch of one."""
+        with self._lock:
+            now = self._clock()
+            self._counts[verdict.action, verdict.reason, verdict.degraded] += 1
+            if verdict.action == DEFER:
+                self._deferrals.append((now, mail, verdict))
+            else:
+                self._passes.append((now, mail))
+            self._add_to_second(int(now), 1, verdict.action == DEFER)
 
     def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
         """Count the checks of a batch."""
@@ -80,10 +87,14 @@ class Activity:
                     deferrals.append((now, mail, verdict))
                 else:
                     passes.append((now, mail))
-            if not self._seconds or self._seconds[-1][0] != int(now):
-                self._seconds.append([int(now), 0, 0])
-            self._seconds[-1][1] += len(mails)
-            self._seconds[-1][2] += deferred
+            self._add_to_second(int(now), len(mails), deferred)
+
+    def _add_to_second(self, second: int, checks: int, deferrals: int) -> None:
+        if not self._seconds or (last := self._seconds[-1])[0] != second:
+            self._seconds.append([second, checks, deferrals])
+        else:
+            last[1] += checks
+            last[2] += deferrals
 
     def counts(self) -> dict[tuple[str, str, bool], int]:
         """Return the numbers of checks since the start, with (action, reason, degraded) as the key."""

@@ -110,12 +110,12 @@ class GreylistExtension(Extension, Rewindable):
 
     def _on_decided(self, mail: Mail, verdict: Verdict, source: str) -> None:
         self.activity.add(mail, verdict)
-        self._wait_endings.add((mail,), (verdict,))
+        self._wait_endings.add(mail, verdict)
         self._log.decided(mail, verdict, source)
 
     def _on_decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
         self.activity.add_many(mails, verdicts)
-        self._wait_endings.add(mails, verdicts)
+        self._wait_endings.add_many(mails, verdicts)
         self._log.decided_many(mails, verdicts, source)
 
     def warnings(self) -> Sequence[str]:

@@ -80,14 +80,19 @@ class WaitEndings(Background):
         self.is_idle = True
         """True while the thread waits for a pass."""
 
-    def add(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
-        """Queue the mails that have passed without a look at their records. This never waits."""
+    def add(self, mail: Mail, verdict: Verdict) -> None:
+        """Queue a mail if it has passed without a look at its records. This never waits."""
+        if verdict.reason not in _NOTHING_TO_NOTE and verdict.action == PASS:
+            self._queue.append(_Pass(mail, verdict.reason, time.monotonic()))
+            if self.is_idle:
+                self.is_idle = False
+                self.wake()
+
+    def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
+        """Do the same as `add` for each mail of a batch."""
         for mail, verdict in zip(mails, verdicts, strict=True):
-            if verdict.reason not in _NOTHING_TO_NOTE and verdict.action == PASS:
-                self._queue.append(_Pass(mail, verdict.reason, time.monotonic()))
-        if self._queue and self.is_idle:
-            self.is_idle = False
-            self.wake()
+            if verdict.reason not in _NOTHING_TO_NOTE:
+                self.add(mail, verdict)
 
     def _step(self) -> float:
         self.is_idle = not self._queue

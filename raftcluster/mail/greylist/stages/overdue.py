@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.background import UNTIL_WOKEN, Background
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
@@ -32,9 +31,10 @@ def seconds_until(end: float) -> float:
 
 
 def node_seconds(deadline: float) -> float:
-    """Return for how long a check waits for this node. Raises `Rejected` for an invalid deadline."""
-    check_deadline(deadline)
-    return min(deadline + GRACE_SECONDS, max(deadline, PROMISED_SECONDS) - RESERVE_SECONDS)
+    """Return for how long a check with a valid deadline waits for this node."""
+    if deadline >= PROMISED_SECONDS:
+        return deadline - RESERVE_SECONDS
+    return min(deadline + GRACE_SECONDS, PROMISED_SECONDS - RESERVE_SECONDS)
 
 
 def cluster_seconds(deadline: float) -> float:
