@@ -18,7 +18,6 @@ from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.stages.overdue import OverdueWatch, cluster_seconds, node_seconds
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
@@ -42,14 +41,14 @@ class Collector:
 
     def __init__(
         self,
-        settings: KnownSettings,
+        catch_up: Callable[[], SettingsRevision],
         pipeline: Pipeline,
         answering: Answering,
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`call_soon` runs work on the tick thread."""
-        self._settings = settings
+        """`catch_up` reads what is stale, and returns the settings. `call_soon` runs work on the tick thread."""
+        self._catch_up = catch_up
         self._pipeline = pipeline
         self._answering = answering
         self._watch = watch
@@ -61,14 +60,16 @@ class Collector:
         self._collected: deque[_Single] = deque()
         self._bell = Doorbell(self._ask_for_flush)
 
-    def submit(self, callback: OnVerdict, mail: Mail, source: str, deadline: float) -> None:
-        """Check a mail, as `Greylist.submit` does.
+    def submit(
+        self, callback: OnVerdict, mail: Mail, source: str, deadline: float, current: SettingsRevision | None = None
+    ) -> None:
+        """Check a mail, as `Greylist.submit` does. A caller that knows that nothing is stale may give the settings.
 
         Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
         """
         check_deadline(deadline)
         began = time.monotonic()
-        current = self._settings.fresh()
+        current = current or self._catch_up()
         batch, sorted_out = self._pipeline.prepare(current, (mail,))
         if not sorted_out:
             group = (current, source, (began + deadline) // STEP_SECONDS)

@@ -37,7 +37,6 @@ class Pipeline:
         """`on_facts` is told each answer of DNS that a check uses."""
         self._screen = screen
         self._packer = packer
-        self._allowed_clients = packer.allowed_clients
         self._decider = decider
         self._review = Review(dns, self._go_round, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
@@ -46,12 +45,10 @@ class Pipeline:
     def prepare(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
         """Screen and pack the mails under these settings. Return the batch, and the mails that are not in it.
 
-        This may wait briefly for the tick thread, to read changed lists or allowed clients.
+        This may wait briefly for the tick thread, to read changed lists.
         """
         batch, sorted_out = self._screen.screen(current, mails)
         if batch.mails:
-            if current.auto_allow and self._allowed_clients.late:
-                self._allowed_clients.refresh()
             self._packer.pack(batch)
         return batch, sorted_out
 

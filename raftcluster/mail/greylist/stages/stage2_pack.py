@@ -34,7 +34,7 @@ class Packer:
     def __init__(self, node_id: str, allowed_clients: AllowedClients, inherited: InheritedRecords) -> None:
         self._node_id = node_id
         self._node = node_label(node_id)
-        self.allowed_clients = allowed_clients
+        self._allowed_clients = allowed_clients
         self._inherited = inherited
         self._latest: tuple[SettingsRevision, CheckPacker] | None = None
         """These are the settings that were used last, and the extension's packer for them."""
@@ -45,7 +45,7 @@ class Packer:
         latest = self._latest
         if latest is None or latest[0] is not current:
             latest = self._latest = current, CheckPacker(self._node_id, self._node, Parts(current), Format())
-        allow = self.allowed_clients.allow if self.allowed_clients.keys else None
+        allow = self._allowed_clients.allow if self._allowed_clients.keys else None
         commands, request_ids = latest[1].pack(batch.mails, batch.findings, allow)
         if not all(commands):
             for at, command in enumerate(commands):
@@ -60,7 +60,7 @@ class Packer:
 
     def request(self, current: SettingsRevision, mail: Mail, findings: Findings = NO_FINDINGS) -> CheckRequest:
         """Return the check of a valid mail with all its parts, for those who read the records by themselves."""
-        return CheckRequest(self._node_id, self._node, current, mail, self.allowed_clients.allow, findings)
+        return CheckRequest(self._node_id, self._node, current, mail, self._allowed_clients.allow, findings)
 
     def request_at(self, batch: MailBatch, at: int) -> CheckRequest:
         """Return the `request` for a mail of a batch."""
