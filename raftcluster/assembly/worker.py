@@ -15,6 +15,7 @@ dicts, except verdicts and leases.
 from __future__ import annotations
 
 import os
+from typing import Literal
 
 from raftcluster.mail.greylist import remote as greylist
 from raftcluster.mail.greylist.worker import WorkerGreylist
@@ -32,7 +33,7 @@ class Worker(CoreWorker):
     names begin with `a`.
 
     It connects with the first call, and again in a fork. Leases, streams and the functions of `config.apply` stay
-    with the parent.
+    with the parent. It cannot be pickled, so a process that is no fork makes its own.
 
     If the cluster was created without mail, the calls of `greylist`, `quarantine` and `maillog` raise a `Refusal` with
     the code `without-mail`.
@@ -41,7 +42,12 @@ class Worker(CoreWorker):
     greylist: WorkerGreylist
 
     def __init__(
-        self, path: str | os.PathLike[str], *, timeout: float | None = None, patience: float | None = None
+        self,
+        path: str | os.PathLike[str],
+        *,
+        timeout: float | None = None,
+        patience: float | None = None,
+        on_unavailable: Literal["pass", "defer"] = "pass",
     ) -> None:
         """The constructor does not connect. The worker connects at its first call.
 
@@ -53,9 +59,14 @@ class Worker(CoreWorker):
                 default deadlines.
             patience: The seconds for which a call waits for a node that is down, before it raises `NotRunning`. This
                 also holds for the calls of a handle. By default a call waits until its deadline.
+            on_unavailable: What a check answers without the node, as long as this program has never reached it. From
+                then on, the greylist's setting of that name holds.
+
+        Raises:
+            Rejected: `on_unavailable` is neither `pass` nor `defer`.
         """
         super().__init__(path, timeout=timeout, patience=patience)
         self.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)
-        self.greylist = WorkerGreylist(self)
+        self.greylist = WorkerGreylist(self, on_unavailable)
         self.maillog = WorkerMailLog(self)
         self.quarantine = quarantine.RemoteQuarantine(self)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from raftcluster.calls import absent_node
@@ -11,6 +12,10 @@ from raftcluster.internal.waiting.flags import Flag
 
 MINOR_0_5: Final = 4
 """Since this release a node takes a socket for each thread of its workers, and large frames."""
+
+_MOUNT_FOLDER: Final = (
+    "a deleted socket is mounted here: mount its folder, since the node makes a new one at each start"
+)
 
 _last_facts: Final[dict[str, dict[str, Value]]] = {}
 """This has the last value of each fact, by the socket's path. Later clients and forks of this process inherit it."""
@@ -67,7 +72,10 @@ class KnownNode:
 
     def not_running_error(self, *, is_silent: bool) -> NotRunning:
         """Return the error for a path at which nothing answers. If it `is_silent`, a process listens there."""
-        remedy = absent_node.advice(self.path, is_worker=self.is_worker, is_silent=is_silent)
+        if not is_silent and _is_deleted(self.path):
+            remedy = _MOUNT_FOLDER
+        else:
+            remedy = absent_node.advice(self.path, is_worker=self.is_worker, is_silent=is_silent)
         return NotRunning(f"no node answers at {self.path}", subject=self.path, remedy=remedy)
 
     def closed_error(self) -> Unavailable:
@@ -79,3 +87,11 @@ def minor_of(about: dict[str, Value]) -> int:
     """Return the number of the release that has sent these facts."""
     minor = about.get("minor")
     return minor if type(minor) is int else 0
+
+
+def _is_deleted(path: str) -> bool:
+    """Return True if the path leads to a deleted file, as it does in a container that has mounted only that file."""
+    try:
+        return os.stat(path).st_nlink == 0
+    except (OSError, ValueError):
+        return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import NoReturn, Self
 from uuid import UUID
 
 from raftcluster.calls.node_connection import NodeConnection
@@ -52,6 +53,18 @@ class CoreWorker(NodeApi, Closing):
             # The object stays, because a fork in C may only be noticed within a call of `worker.lease`.
             Leases.__init__(self.lease, self._lease_host, RemoteLines(self, lease.NAME))
             self.config.on_fork()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "a Worker cannot be pickled, because its sockets belong to one process: "
+            "pass worker.path, and make a Worker in the other process"
+        )
+
+    def __copy__(self) -> Self:
+        """Return a worker that shares everything with this one. Without this method, `copy` would use `__reduce__`."""
+        twin = object.__new__(type(self))
+        vars(twin).update(vars(self))
+        return twin
 
     @property
     def id(self) -> str:

@@ -1,8 +1,8 @@
 """The greylist in a worker, which adds checks to the calls of `remote`.
 
 A check always returns a verdict, as `Greylist.check` does. If the node does not decide it, the reason is logged, and
-the value of the setting `on_unavailable` that the program has last known decides. Mail passes if the program has never
-reached its node. A check with an `instance` counts once, however often it is repeated.
+the value of the setting `on_unavailable` that the program has last known decides. If the program has never reached its
+node, the worker's argument of that name does. A check with an `instance` counts once, however often it is repeated.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
+from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
 from raftcluster.mail.greylist.stages.answer_sheet import (
     AnswerSheet,
@@ -40,6 +42,7 @@ from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, FrameError)
 """A check is not sent if too many calls are pending, or if it is larger than a frame."""
+_DEFAULTS: Final = Settings()
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 
 
@@ -49,8 +52,11 @@ class WorkerGreylist(RemoteGreylist):
     Every method may be called from any thread. A callback must not call one that waits. Times are in seconds.
     """
 
-    def __init__(self, worker: StreamClient) -> None:
+    def __init__(self, worker: StreamClient, on_unavailable: Action = PASS) -> None:
         super().__init__(worker)
+        if on_unavailable not in (PASS, DEFER):
+            raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
+        self._on_unavailable = on_unavailable
         self._last: tuple[Value, Verdict | None] = ([], None)
         """The last answer and its verdict are kept for reuse, because first attempts at one time get equal answers."""
 
@@ -73,8 +79,8 @@ class WorkerGreylist(RemoteGreylist):
 
         Returns:
             The verdict. If the node is down or does not answer in time, or too many calls are pending, the verdict is
-            `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local`, and if the
-            program has never reached its node, the mail passes.
+            `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local` the mail
+            passes. If the program has never reached its node, the worker's argument `on_unavailable` decides.
 
         Raises:
             Rejected: The client is no IP address, the recipient is empty, an argument has the wrong type, or the caller
@@ -86,7 +92,7 @@ class WorkerGreylist(RemoteGreylist):
         try:
             kind, value = connection.wait(self._outgoing(fields, deadline))
         except _UNSENT as error:
-            return _without_node(connection, _to_mail(fields), error)
+            return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
     async def acheck(
@@ -108,7 +114,7 @@ class WorkerGreylist(RemoteGreylist):
         try:
             kind, value = await connection.await_(self._outgoing(fields, deadline))
         except _UNSENT as error:
-            return _without_node(connection, _to_mail(fields), error)
+            return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
     def submit(
@@ -178,7 +184,7 @@ class WorkerGreylist(RemoteGreylist):
         try:
             self.submit_many(sheet.put, sheet.mails, deadline=deadline)
         except Unavailable as error:
-            return [_without_node(connection, mail, error) for mail in sheet.mails]
+            return [self._without_node(connection, mail, error) for mail in sheet.mails]
         await done.wait()
         return sheet.verdicts()
 
@@ -208,7 +214,7 @@ class WorkerGreylist(RemoteGreylist):
                 del arguments["pool"]
                 self.submit(partial(answer_one, callback, place), **arguments, deadline=deadline)
             except _UNSENT as error:
-                callback((place,), (_undecided(connection, mail, error),))
+                callback((place,), (self._undecided(connection, mail, error),))
             except RaftclusterError as error:
                 callback((place,), (error,))
 
@@ -248,7 +254,32 @@ class WorkerGreylist(RemoteGreylist):
             return verdict
         if not isinstance(value, (*CANNOT_DECIDE, MissingPrivilege, FrameError)):
             raise self._client.error(connection, CHECK.name, value)
-        return _without_node(connection, _to_mail(fields), value)
+        return self._without_node(connection, _to_mail(fields), value)
+
+    def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
+        """Return the verdict for a check that the node has not decided, unless the node would have refused it."""
+        if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no mail.
+            raise error
+        check_valid(mail)
+        return self._undecided(connection, mail, error)
+
+    def _undecided(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
+        if mail.authenticated:
+            return Verdict(action="pass", reason="authenticated")
+        about = connection.last_facts
+        if "without" in about:
+            action, delay, text = about["without"]
+            cause = "the node has not decided"
+            kind = type(error).__name__
+        else:
+            action = self._on_unavailable
+            delay = _DEFAULTS.delay
+            text = _DEFAULTS.text
+            cause = "this worker has never reached its node"
+            kind = ""
+        effect = "passes without greylisting" if action == PASS else "is deferred"
+        _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
+        return undecided(action, error.code, delay, about.get("text", text), mail.recipient)
 
 
 def _valid_mails(mails: Iterable[Mail], deadline: float) -> list[Mail]:
@@ -275,24 +306,3 @@ def _to_fields(mail: Mail) -> list[Value]:
 def _to_mail(fields: list[Value]) -> Mail:
     client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, *_ = fields
     return Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
-
-
-def _without_node(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-    """Return the verdict for a check that the node has not decided, unless the node would have refused it."""
-    if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no mail.
-        raise error
-    check_valid(mail)
-    return _undecided(connection, mail, error)
-
-
-def _undecided(connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-    if mail.authenticated:
-        return Verdict(action="pass", reason="authenticated")
-    about = connection.last_facts
-    if "without" not in about:
-        _warnings.warning(f"mail passes without greylisting, because this worker has never reached its node: {error}")
-        return Verdict(action="pass", reason=error.code, degraded=True)
-    action, delay, text = about["without"]
-    effect = "passes without greylisting" if action == "pass" else "is deferred"
-    _warnings.warning(f"mail {effect}, because the node has not decided: {error}", kind=type(error).__name__)
-    return undecided(action, error.code, delay, about.get("text", text), mail.recipient)

@@ -1,0 +1,79 @@
+"""A worker in a process that has never reached its node."""
+
+from __future__ import annotations
+
+import copy
+import multiprocessing
+import os
+import socket
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing.reduction import ForkingPickler
+
+import pytest
+
+from raftcluster import Mail, NotRunning, Rejected, Worker, WorkerServer
+from tests.support.local_node import LocalNode
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+
+
+def check(path, **options):
+    with Worker(path, patience=0, **options) as worker:
+        return worker.greylist.check(**MAIL)
+
+
+def test_mail_passes_unless_the_program_says_otherwise(tmp_path):
+    assert check(tmp_path / "w").action == "pass"
+    verdict = check(tmp_path / "w", on_unavailable="defer")
+    assert (verdict.action, verdict.degraded, verdict.text) == ("defer", True, "Greylisted, retry in 180 s")
+
+
+def test_the_argument_holds_for_batches_and_spares_authenticated_mail(tmp_path):
+    mails = [Mail(**MAIL), Mail(**MAIL, authenticated=True)]
+    with Worker(tmp_path / "w", patience=0, on_unavailable="defer") as worker:
+        assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
+
+
+def test_the_setting_replaces_the_argument_once_the_node_was_reached(tmp_path):
+    server = WorkerServer(LocalNode(), tmp_path / "w")
+    server.start()
+    with Worker(server.path) as worker:
+        worker.about()
+    server.close()
+    assert check(server.path, on_unavailable="defer").action == "pass"
+
+
+@pytest.mark.parametrize("wrong", ["local", "Defer", None])
+def test_another_value_is_refused(wrong):
+    with pytest.raises(Rejected, match="on_unavailable"):
+        Worker("unused", on_unavailable=wrong)
+
+
+def test_a_new_child_of_a_forkserver_follows_the_argument(tmp_path):
+    with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
+        assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"
+
+
+def test_a_worker_says_why_it_cannot_be_sent_to_another_process():
+    with Worker("unused") as worker:
+        for sent in (worker, worker.greylist):
+            with pytest.raises(TypeError, match="make a Worker in the other process"):
+                ForkingPickler.dumps(sent)
+        assert copy.copy(worker).greylist is worker.greylist
+
+
+def test_a_mount_of_a_deleted_socket_is_named_as_the_cause(tmp_path):
+    with socket.socket(socket.AF_UNIX) as former:
+        former.bind(str(tmp_path / "w"))
+    held = os.open(tmp_path / "w", os.O_PATH)  # Like a mount, this keeps the file itself, and it needs no privilege.
+    try:
+        with Worker(f"/proc/self/fd/{held}", patience=0) as worker:
+            with pytest.raises(NotRunning, match="start the node"):
+                worker.about()
+            (tmp_path / "w").unlink()
+            with pytest.raises(NotRunning, match="mount its folder"):
+                worker.about()
+    finally:
+        os.close(held)
