@@ -56,11 +56,12 @@ from raftcluster.config.uploads import upload_large
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import check_deadline, to_count
+from raftcluster.internal.arguments import check_deadline, check_not_async, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machine_parts import by_code
 from raftcluster.internal.repetitions import is_repetition
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.machine import ReadTables
@@ -317,7 +318,8 @@ class Config:
             lifetime: If it is given, the function is also called after this many seconds without a change.
             needs_quorum: If this is set, the first call waits for a quorum however long that takes.
         """
-        self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
+        check_not_async("apply", apply)
+        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return how far each member that uses `apply` has got: its revision, and its problem if it has one.

@@ -18,7 +18,9 @@ from raftcluster.config.remote import CHANGED, RemoteConfig
 from raftcluster.config.rules import NODES, check_prefix
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.aio import twin
 
 POLL_SECONDS: Final = 0.5
@@ -51,7 +53,8 @@ class WorkerConfig(RemoteConfig):
         """
         check_prefix(prefix)
         self._client.connection()  # A closed worker is refused now, not on that thread.
-        self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
+        check_not_async("apply", apply)
+        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
     def _prepares_slowly(self) -> bool:
         return self._typed.has_types()

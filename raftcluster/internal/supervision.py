@@ -147,3 +147,21 @@ def _block_sigpipe() -> None:
     """Have this thread's writes to a closed peer raise an error, even if the program lets SIGPIPE end the process."""
     if threading.get_native_id() != os.getpid():  # A greenlet would change the program's main thread.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])
+
+
+@contextmanager
+def allowing_sigpipe() -> Iterator[None]:
+    """Unblock SIGPIPE around code that may start a process, such as a function of the program.
+
+    A child inherits the blocked signals of the thread that starts it. The writer in its pipeline would then outlive the
+    reader.
+    """
+    if signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+        yield
+        return
+    signal.sigtimedwait([signal.SIGPIPE], 0)  # An earlier write to a closed peer may have left the signal pending.
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPIPE])
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])

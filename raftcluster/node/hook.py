@@ -11,6 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.node.hook_answers import WrongAnswerError
 
@@ -93,7 +94,8 @@ class Hook:
     def _run(self, call: Callable[[], Any]) -> Any:
         began = time.monotonic()
         try:
-            answer = call()
+            with allowing_sigpipe():
+                answer = call()
         except Unavailable as error:  # The last answer stands.
             if self._is_built_in:
                 raise

@@ -14,6 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.background import Background
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
 log = logging.getLogger("raftcluster.node")
@@ -133,6 +134,7 @@ class LeaderCallback(Background, Closing):
         if self._passed != [leader] and not self._closed.is_set():
             self._passed = [leader]
             try:
-                self._callback(leader)
+                with allowing_sigpipe():
+                    self._callback(leader)
             except Exception:
                 log.exception("a function of on_leader failed")

@@ -8,6 +8,7 @@ import subprocess
 from contextlib import suppress
 from typing import Final
 
+from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
@@ -34,13 +35,15 @@ def run_command(command: str, change: AlarmChange, cluster: str, node: str) -> s
     for name, value in variables.items():
         environment[f"ALARM_{name.upper()}".encode()] = str(value).encode()
     try:
-        with subprocess.Popen(
-            ["/bin/sh", "-c", command],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            env=environment,
-            start_new_session=True,
-        ) as process:
+        with allowing_sigpipe():
+            process = subprocess.Popen(
+                ["/bin/sh", "-c", command],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                env=environment,
+                start_new_session=True,
+            )
+        with process:
             try:
                 process.communicate(f"{change.message}\n".encode(), ALARM_COMMAND_SECONDS)
             except subprocess.TimeoutExpired:
