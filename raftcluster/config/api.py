@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -88,10 +88,10 @@ class Config:
     Any thread may call the methods, but not a callback on the node's tick thread, because they wait.
     """
 
-    def __init__(self, host: Host, local: LocalRows, members: Callable[[], Container[str]] | None = None) -> None:
+    def __init__(self, host: Host, local: LocalRows, members: Callable[[], Mapping[str, str]] | None = None) -> None:
         """Build the API for one node.
 
-        `local` stores the keys below `local/`, and `close` closes it. `members()` returns the ids of the members.
+        `local` stores the keys below `local/`, and `close` closes it. `members()` maps members' ids to names.
         """
         self._host = host
         self._members = members
@@ -210,7 +210,9 @@ class Config:
             try:
                 compared = self._compared(conditions)
                 check_schemas(self._host, wanted)
-                self._typed.check(wanted, partial(read_values, self._host), partial(self._read_overrides, end))
+                self._typed.check(
+                    wanted, partial(read_values, self._host), partial(self._read_overrides, end), self._is_member
+                )
                 sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
             except Rejected:
                 if not self._is_repetition():
@@ -231,6 +233,9 @@ class Config:
     def _read_overrides(self, end: float) -> list[str]:
         self._host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=_time_left(end))
         return self.keys(f"{NODES}/")
+
+    def _is_member(self, name: str) -> bool:
+        return self._members is None or name in self._members().values()
 
     def _compared(self, conditions: Sequence[Sequence[Value]]) -> list[list[Value]]:
         """Return the conditions as they are proposed. A large value is compared here, and replaced by its revision."""

@@ -82,11 +82,16 @@ class TypedSettings:
             raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
 
     def check(
-        self, changes: Sequence[Sequence[Value]], read: ReadValues, read_overrides: Callable[[], Sequence[str]]
+        self,
+        changes: Sequence[Sequence[Value]],
+        read: ReadValues,
+        read_overrides: Callable[[], Sequence[str]],
+        is_member: Callable[[str], bool],
     ) -> None:
         """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`.
 
         `read_overrides` waits until the node has caught up with the cluster, and returns the keys of all overrides.
+        `is_member` takes the name of a node.
         """
         touched: dict[str, list[Sequence[Value]]] = {}
         for change in changes:
@@ -98,7 +103,8 @@ class TypedSettings:
         if touched:
             overrides = [_place_of(key) for key in read_overrides()]
             for prefix, changed in touched.items():
-                _check_on_all_nodes(self._models[prefix], prefix, changed, _read_layers(prefix, overrides, read))
+                before = _read_layers(prefix, overrides, read)
+                _check_on_all_nodes(self._models[prefix], prefix, changed, before, is_member)
 
 
 class _Place(NamedTuple):
@@ -124,16 +130,20 @@ def _read_layers(prefix: str, overrides: Sequence[_Place], read: ReadValues) -> 
     return layers
 
 
-def _check_on_all_nodes(model: type, prefix: str, changes: Sequence[Sequence[Value]], before: _Layers) -> None:
-    """Raise `InvalidValue` if the changes would give the cluster, or a node with overrides, invalid values."""
+def _check_on_all_nodes(
+    model: type, prefix: str, changes: Sequence[Sequence[Value]], before: _Layers, is_member: Callable[[str], bool]
+) -> None:
+    """Raise `InvalidValue` if the changes would give the cluster, or a member with overrides, invalid values."""
     after = {node: dict(values) for node, values in before.items()}
     addressed = set()
+    given_values = {_CLUSTER}
     for change in changes:
         node, _, name = _place_of(change[1])
         addressed.add(node)
         values = after.setdefault(node, {})
         if change[0] == "set":
             values[name] = change[2]
+            given_values.add(node)
         else:
             values.pop(name, None)
 
@@ -145,16 +155,17 @@ def _check_on_all_nodes(model: type, prefix: str, changes: Sequence[Sequence[Val
         return ""
 
     for node in sorted(addressed):
-        if problem := problem_on(node, after):
+        # A host may get its overrides before it joins, and lose them one by one after it has left.
+        if (problem := problem_on(node, after)) and (node in given_values or is_member(node)):
             raise InvalidValue(problem, subject=prefix)
     for node in sorted(after.keys() - addressed):
         # A node whose values are invalid already must not block the changes for all the others.
         if (problem := problem_on(node, after)) and not problem_on(node, before):
-            raise InvalidValue(
-                f"{problem}, with the overrides of {node}",
-                subject=prefix,
-                remedy=f"change or delete the keys below {override(node, prefix)}/ first, or in the same transaction",
-            )
+            problem = f"{problem}, with the overrides of {node}"
+            remedy = f"change or delete the keys below {override(node, prefix)}/"
+            if is_member(node):
+                raise InvalidValue(problem, subject=prefix, remedy=f"{remedy} first, or in the same transaction")
+            log.warning("%s, which is no member; %s before it joins", problem, remedy)
 
 
 def check_schemas(host: Host, changes: Sequence[Sequence[Value]]) -> None:

@@ -60,7 +60,11 @@ class WorkerConfig(RemoteConfig):
         return self._typed.has_types()
 
     def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
-        self._typed.check(changes, partial(_read_values, preparation.read), partial(self._read_overrides, preparation))
+        def is_member(name: str) -> bool:
+            return any(member["name"] == name for member in preparation.read("status")["members"])
+
+        read = partial(_read_values, preparation.read)
+        self._typed.check(changes, read, partial(self._read_overrides, preparation), is_member)
 
     def _read_overrides(self, preparation: Preparation) -> Value:
         started = time.monotonic()

@@ -172,3 +172,23 @@ def test_a_host_with_invalid_overrides_does_not_block_the_others(configs, librar
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/low", 3)
     assert load(config, prefix).low == 3
+
+
+def test_the_override_of_a_host_that_is_no_member_blocks_no_change(configs, library, prefix, caplog):
+    config = configs[0]
+    config.register(prefix, define(library, RANGE))
+    config.set(f"{prefix}/high", 4, node="retired")
+    config.set(f"{prefix}/low", 5)
+    assert load(config, prefix).low == 5
+    assert "with the overrides of retired, which is no member" in caplog.text
+
+
+def test_the_overrides_of_a_host_that_is_no_member_can_be_deleted_in_any_order(configs, library, prefix):
+    config = configs[0]
+    config.register(prefix, define(library, RANGE))
+    config.set(f"{prefix}/high", 20, node="retired")
+    config.set(f"{prefix}/low", 10, node="retired")
+    with pytest.raises(InvalidValue, match="low is above high"):
+        config.set(f"{prefix}/low", 21, node="retired")
+    config.delete(f"{prefix}/high", node="retired")
+    config.delete(f"{prefix}/low", node="retired")
