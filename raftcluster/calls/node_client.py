@@ -1,30 +1,57 @@
-"""The base of `Client` and `Worker`: making calls, their deadlines and their errors."""
+"""The base of `Client` and `Worker`: making calls, their deadlines and their errors, and a worker's backlog."""
 
 from __future__ import annotations
 
+import logging
 import math
 import os
+import sys
+import threading
+import time
 from abc import ABC, abstractmethod
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from typing import Final, Protocol
+from weakref import ref
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.conversation import OutgoingCall
+from raftcluster.calls.known_node import MINOR_0_6, minor_of
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import RESTART_NODE, NodeTooOld
 from raftcluster.calls.socket_path import lasting_path
+from raftcluster.calls.socket_pool import retry_pauses
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.errors import MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.internal import forks
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.machine_parts import by_code
+from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.request_ids import ID_BYTES, check_request_id, request_id
+from raftcluster.internal.supervision import SupervisedPart, join_thread
 from raftcluster.internal.waiting.call_slots import CallSlots
+from raftcluster.internal.waiting.flags import Flag
 
 ANSWER_SECONDS: Final = 120.0
 """The limit for calls that the node executes without a deadline, in case it hangs."""
 NODE_SHARE: Final = 0.95
 """The node gets this share of the caller's deadline; the rest is for the answer to arrive."""
+BACKLOG_CALLS: Final = 4_096
+"""A backlog keeps this many calls."""
+BACKLOG_CALL_SECONDS: Final = 30.0
+"""A call of the backlog waits this long for its answer before it is repeated."""
+FLUSH_SECONDS: Final = 5.0
+"""A worker that is being closed goes on delivering the backlog for at most this long."""
+FLUSH_ANSWER_SECONDS: Final = 0.5
+"""It gives up sooner if the node has not answered for this long."""
+UNDELIVERED: Final = (Unavailable, OutcomeUnknown, MissingPrivilege)
+"""A call that meets one of these errors may succeed later."""
+
+_PROBE: Final = Call("config.revision")
+"""Every release answers this call, which changes nothing."""
+_warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
+_backlogs: Final[dict[str, WorkerBacklog]] = {}
 
 
 class KnownCalls(Protocol):
@@ -147,3 +174,160 @@ class NodeClient(ABC):
         if not ident and not call.is_read_only:
             ident = os.urandom(ID_BYTES)
         return OutgoingCall(call, arguments, ident or None, wait, self.patience(seconds))
+
+
+class WorkerBacklog:
+    """What the workers of this process have yet to tell the node at one path. Any thread may use it.
+
+    It has whole calls, such as entries of the mail log, and counts, such as those of the verdicts that were given
+    without the node. A thread delivers them, and runs only while there are any and a worker is open. What a closed
+    worker leaves is delivered through the next one. A call keeps its request id, so its repetition counts once.
+    """
+
+    def __init__(self) -> None:
+        self._reset()
+        forks.on_fork(self, WorkerBacklog._reset)  # The parent delivers what it has gathered.
+
+    def _reset(self) -> None:
+        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._calls: deque[OutgoingCall] = deque()
+        self._counts: dict[str, tuple[float, Counter[tuple[Value, ...]]]] = {}
+        """For each call that reports counts, this has the time of the first one, and the counts by their labels."""
+        self._connections: list[ref[NodeConnection]] = []
+        self._thread: threading.Thread | None = None
+        self._has_failed = False
+        self._wake = Flag()
+        self._attempted = Flag()
+
+    @staticmethod
+    def of(connection: NodeConnection) -> WorkerBacklog:
+        """Return the backlog for the node of this connection."""
+        return _backlogs.get(connection.path) or _backlogs.setdefault(connection.path, WorkerBacklog())
+
+    @property
+    def is_stalled(self) -> bool:
+        """True while the thread waits for a node that has not answered, so that callers need not wait, too."""
+        return self._has_failed and self._thread is not None
+
+    def attach(self, connection: NodeConnection) -> None:
+        """Deliver through this connection, for as long as it is open."""
+        with self._lock:
+            self._connections = [*map(ref, self._open_connections()), ref(connection)]
+            self._start()
+
+    def keep(self, outgoing: OutgoingCall) -> bool:
+        """Make this call as soon as the node answers. Return False if the backlog is full."""
+        with self._lock:
+            has_room = len(self._calls) < BACKLOG_CALLS
+            if has_room:
+                self._calls.append(outgoing)
+            self._start()
+        return has_room
+
+    def keep_failed(self, connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> bool:
+        """Do as `keep` does for a call that has met one of the errors in `UNDELIVERED`."""
+        self._has_failed = True
+        return self.keep(_repetition(connection, outgoing, error))
+
+    def count(self, call: Call, *labels: Value) -> None:
+        """Add one to the count with these labels.
+
+        `call` later reports the `counts`, as rows of labels and a number, and `since` when they were gathered.
+        """
+        with self._lock:
+            _, counts = self._counts.get(call.name) or self._counts.setdefault(call.name, (time.time(), Counter()))
+            counts[labels] += 1
+            self._start()
+
+    def flush(self) -> None:
+        """Wait until everything is delivered, unless the node does not answer."""
+        end = time.monotonic() + FLUSH_SECONDS
+        while time.monotonic() < end:
+            self._attempted.clear()
+            if self._thread is None or sys.is_finalizing():
+                return
+            self._wake.set()
+            if not self._attempted.wait(FLUSH_ANSWER_SECONDS) or self._has_failed:
+                return
+
+    def on_closed(self) -> None:
+        """End the thread if the last connection was closed."""
+        thread = self._thread
+        if thread is not None and not self._open_connections():
+            self._wake.set()
+            join_thread(thread, FLUSH_ANSWER_SECONDS)
+            if self._calls or self._counts:
+                text = "the last worker was closed before its node had got all entries of the mail log, and all counts"
+                _warnings.warning(text, kind="closed")
+
+    def _open_connections(self) -> list[NodeConnection]:
+        return [connection for each in self._connections if (connection := each()) and not connection.closed]
+
+    def _start(self) -> None:
+        if self._thread is None and (self._calls or self._counts) and not sys.is_finalizing():
+            thread: threading.Thread = SupervisedPart("raftcluster-backlog").new_thread(lambda: self._run(thread))
+            try:
+                self._thread = thread
+                thread.start()
+            except RuntimeError:  # The system has no more threads. The next addition tries again.
+                self._thread = None
+            except BaseException:  # A signal's handler has raised, and the thread may never run.
+                self._thread = None
+                raise
+
+    # ---- The thread
+
+    def _run(self, thread: threading.Thread) -> None:
+        pauses = retry_pauses()
+        try:
+            self._wake.wait(next(pauses))  # Counts gather meanwhile, so that one call reports many.
+            while self._thread is thread:  # A greenlet lives on in a fork, which has a backlog of its own.
+                self._wake.clear()
+                self._deliver_next()
+                self._attempted.set()
+                if self.is_stalled:
+                    self._wake.wait(next(pauses))
+        finally:
+            if self._thread is thread:
+                self._thread = None
+
+    def _deliver_next(self) -> None:
+        """Attempt the oldest call. If there is none, or no connection, have the thread end."""
+        with self._lock:
+            if not self._calls:
+                self._queue_counts()
+            connections = self._open_connections()
+            if not self._calls or not connections:
+                self._thread = None
+                return
+        connection = connections[0]
+        outgoing = self._calls[0]
+        try:
+            kind, value = connection.wait(outgoing._replace(seconds=BACKLOG_CALL_SECONDS, patience=0.0))
+        except RaftclusterError as error:
+            kind = ERROR
+            value = error
+        self._has_failed = kind == ERROR and isinstance(value, UNDELIVERED)
+        if self._has_failed:
+            self._calls[0] = _repetition(connection, outgoing, value)
+            return
+        self._calls.popleft()
+        if kind == ERROR and not isinstance(value, NodeTooOld):  # An older node does without the counts.
+            _warnings.warning(f"the node has refused {outgoing.call.name}: {value}", kind="refused")
+
+    def _queue_counts(self) -> None:
+        while self._counts:
+            name, (since, counts) = self._counts.popitem()
+            rows = [[*labels, count] for labels, count in counts.items()]
+            self._calls.append(OutgoingCall(Call(name), {"counts": rows, "since": since}, os.urandom(ID_BYTES), 0, 0))
+
+
+def _repetition(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
+    """Return the call that takes the place of a failed one.
+
+    An older node that has paused still executes what it was sent, and would execute a repetition, too. So it is only
+    asked whether it answers again.
+    """
+    if isinstance(error, OutcomeUnknown) and minor_of(connection.about or {}) < MINOR_0_6:
+        return OutgoingCall(_PROBE, {}, None, 0, 0)
+    return outgoing

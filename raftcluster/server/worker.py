@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import NoReturn, Self
 from uuid import UUID
 
+from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.codec import Value
@@ -141,6 +142,8 @@ class CoreWorker(NodeApi, Closing):
     def close(self) -> None:
         """Disconnect from the node. Pending calls fail, and leases expire. Calling it again does nothing.
 
+        If the node answers, it first gets the entries of the mail log and the counts that it has missed.
+
         Raises:
             Rejected: It is called in a callback, whose thread would wait for itself.
         """
@@ -152,7 +155,11 @@ class CoreWorker(NodeApi, Closing):
         self.objects.close()
         self._closed = True
         for connection in self._connections:
+            backlog = WorkerBacklog.of(connection)
+            if not connection.closed:
+                backlog.flush()
             connection.close()
+            backlog.on_closed()
         self.config.close()
 
     # ---- For `NodeClient`
@@ -162,6 +169,7 @@ class CoreWorker(NodeApi, Closing):
         forks.notice()
         if not self._connections:
             self._connections.append(NodeConnection(self._socket_path, reconnects=True))
+            WorkerBacklog.of(self._connections[0]).attach(self._connections[0])
         if self._closed:  # This comes second, so that `close` finds every connection that is handed out.
             raise Unavailable("the worker was closed", subject=self.path)
         return self._connections[0]

@@ -52,6 +52,7 @@ LEFT_OUT = {
     **dict.fromkeys(
         ["changes.watch", "config.watch", "leaders.watch", "notifications.follow", "objects.watch"], "It never ends."
     ),
+    **dict.fromkeys(["greylist.count_undecided", "maillog.count_dropped"], "A worker makes it by itself."),
 }
 """tests/server/test_workers.py and test_waiting.py make these calls at a worker."""
 

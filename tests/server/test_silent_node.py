@@ -116,14 +116,13 @@ def is_logged(node, action):
 
 def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worker, monkeypatch, caplog):
     monkeypatch.setattr(limits, "CALL_SECONDS", 0.4)
-    monkeypatch.setattr(maillog, "RETRY_INTERVAL", 0.2)
     monkeypatch.setattr(maillog, "_warnings", QuietLog(logging.getLogger("raftcluster.workers")))
 
     def write_many():
         with soon():
             for _ in range(500):
-                worker.maillog.write("antispam", "Lost")
-            asyncio.run(worker.maillog.awrite("antispam", "Lost"))
+                worker.maillog.write("antispam", "Late")
+            asyncio.run(worker.maillog.awrite("antispam", "Late"))
 
     def has_resumed():
         worker.maillog.write("antispam", "Resumed")
@@ -134,7 +133,7 @@ def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worke
     eventually(has_resumed)
     server.close()
     write_many()
-    assert caplog.text.count("an entry of the mail log may be lost") == 1
+    assert caplog.text.count("entries of the mail log wait in this process") == 1
 
 
 def test_a_callback_writes_to_the_mail_log_as_it_does_at_a_node(node, worker):

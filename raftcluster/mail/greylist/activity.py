@@ -56,6 +56,8 @@ class Activity:
         self._clock = clock
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
         self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
+        self._before_start = 0
+        """This many of the degraded verdicts were given by workers that waited for this node to start."""
         self._seconds: deque[list[int]] = deque(maxlen=ACTIVITY_SECONDS + 1)
         """Each second in which mail was checked has an item [second, checks, deferrals]."""
         self._deferrals: deque[tuple[float, Mail, Verdict]] = deque(maxlen=ACTIVITY_DEFERRALS)
@@ -89,6 +91,13 @@ class Activity:
                     passes.append((now, mail))
             self._add_to_second(int(now), len(mails), deferred)
 
+    def add_undecided(self, action: str, reason: str, is_degraded: bool, count: int, *, is_before_start: bool) -> None:
+        """Count verdicts that a worker has given by itself. Their mails and times are unknown, so no rate has them."""
+        with self._lock:
+            self._counts[action, reason, is_degraded] += count
+            if is_before_start and is_degraded:
+                self._before_start += count
+
     def _add_to_second(self, second: int, checks: int, deferrals: int) -> None:
         if not self._seconds or (last := self._seconds[-1])[0] != second:
             self._seconds.append([second, checks, deferrals])
@@ -102,11 +111,16 @@ class Activity:
             return dict(self._counts)
 
     def decided(self) -> tuple[int, int]:
-        """Return how many checks since the start were decided by a record, and how many without the cluster."""
-        counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]
+        """Return how many checks since the start were decided by a record, and how many without the cluster.
+
+        The alarms come from these numbers. A restart is no fault, so what workers have decided during it is left out.
+        """
+        with self._lock:
+            counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]
+            before_start = self._before_start
         return (
             sum(count for reason, degraded, count in counts if not degraded and reason in _BY_RECORD),
-            sum(count for reason, degraded, count in counts if degraded and reason != Rejected.code),
+            sum(count for reason, degraded, count in counts if degraded and reason != Rejected.code) - before_start,
         )
 
     def rates(self) -> Rates:

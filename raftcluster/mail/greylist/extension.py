@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from importlib.resources import files
 from typing import Any, Final, Protocol
 
+from raftcluster import errors
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
+from raftcluster.internal.arguments import invalid
+from raftcluster.internal.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
 from raftcluster.internal.time_jumps import Rewindable
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.mail.greylist import audit, remote
@@ -38,6 +42,19 @@ GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
 NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """The counters of these begin at 0, since a rate misses the first count of a new series."""
+_ERRORS_OF_WORKERS: Final = (
+    errors.Unavailable,
+    errors.OutcomeUnknown,
+    errors.NotRunning,
+    errors.MissingPrivilege,
+    errors.FrameError,
+    errors.StorageFull,
+    errors.StorageFailed,
+    errors.Removed,
+    errors.Excluded,
+)
+_REASONS_OF_WORKERS: Final = frozenset(["authenticated", *(error.code for error in _ERRORS_OF_WORKERS)])
+"""Any other reason that a worker reports counts as `unavailable`, since each one becomes a series of the metrics."""
 
 
 class DecisionLog(Protocol):
@@ -64,6 +81,8 @@ class GreylistExtension(Extension, Rewindable):
         self._parts = ExitStack()
         self.machines = (self._machine, ListsMachine())
         self.activity = Activity()
+        self._requests = RecentRequests()
+        self._started_at = time.time()
 
     def rewind(self, tables_of: Callable[[StateMachine], Tables], time: int) -> None:
         rewind_greylist(tables_of(self._machine), time)
@@ -117,6 +136,20 @@ class GreylistExtension(Extension, Rewindable):
         self.activity.add_many(mails, verdicts)
         self._wait_endings.add_many(mails, verdicts)
         self._log.decided_many(mails, verdicts, source)
+
+    def count_undecided(self, counts: Value, since: Value) -> None:
+        """Count the verdicts that a worker has given by itself, the first of them at the time `since`.
+
+        Raises `Rejected` for a malformed report.
+        """
+        if not isinstance(counts, list) or not all(map(_is_count, counts)):
+            raise invalid("counts", counts, "give rows of an action, a reason, a flag and a positive number")
+        if not isinstance(since, float):
+            raise invalid("since", since, "give seconds since the epoch")
+        if self._requests.admit():
+            for action, reason, is_degraded, count in counts:
+                known = reason if reason in _REASONS_OF_WORKERS else Unavailable.code
+                self.activity.add_undecided(action, known, is_degraded, count, is_before_start=since < self._started_at)
 
     def warnings(self) -> Sequence[str]:
         current = self._node.query(NAME, lambda tables, _: read_settings(tables))
@@ -182,3 +215,11 @@ class GreylistExtension(Extension, Rewindable):
             script=(folder / "script.js").read_text("utf-8"),
             style=(folder / "style.css").read_text("utf-8"),
         )
+
+
+def _is_count(row: Value) -> bool:
+    """Return True for a row of a worker's report: an action, a reason, whether it is degraded, and a number."""
+    match row:
+        case ["pass" | "defer", str(), bool(), int(count)]:
+            return 0 < count < WORKER_COUNT_LIMIT
+    return False

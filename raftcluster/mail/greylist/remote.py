@@ -79,6 +79,16 @@ def _verdict_fields(verdict: Verdict) -> Value:
 CHECK: Final = CALLS.add(Call("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks")))
 
 
+def _count_undecided(extension: Any, *, counts: Value, since: float) -> None:
+    """Count the verdicts that a worker has given without this node, as its `WorkerBacklog` reports them."""
+    extension.count_undecided(counts, since)
+
+
+COUNT_UNDECIDED: Final = CALLS.add(
+    Call("greylist.count_undecided", run=_count_undecided, api=_count_undecided, is_brief=True)
+)
+
+
 def _without_secrets(result: Any) -> Any:
     """Return the settings, or their history, without the access keys that the setting `dnsbl` may contain."""
     match result:

@@ -3,6 +3,7 @@
 A check always returns a verdict, as `Greylist.check` does. If the node does not decide it, the reason is logged, and
 the value of the setting `on_unavailable` that the program has last known decides. If the program has never reached its
 node, the worker's argument of that name does. A check with an `instance` counts once, however often it is repeated.
+The node counts such verdicts as soon as it answers again.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Final
 
 from raftcluster.calls.call import OnResult
 from raftcluster.calls.conversation import OutgoingCall
+from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_stream import StreamClient
@@ -27,7 +29,7 @@ from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.remote import CHECK, RemoteGreylist, is_check
+from raftcluster.mail.greylist.remote import CHECK, COUNT_UNDECIDED, RemoteGreylist, is_check
 from raftcluster.mail.greylist.stages.answer_sheet import (
     AnswerSheet,
     OnAnswers,
@@ -264,6 +266,11 @@ class WorkerGreylist(RemoteGreylist):
         return self._undecided(connection, mail, error)
 
     def _undecided(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
+        verdict = self._decide_alone(connection, mail, error)
+        WorkerBacklog.of(connection).count(COUNT_UNDECIDED, verdict.action, verdict.reason, verdict.degraded)
+        return verdict
+
+    def _decide_alone(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
         if mail.authenticated:
             return Verdict(action="pass", reason="authenticated")
         about = connection.last_facts

@@ -226,6 +226,11 @@ class MailLog:
             exporter.close()
         self._writer = self._exporter = None  # only now, because `durable` asks the writer until it has closed
 
+    def _note_dropped(self, count: int) -> None:
+        """Count entries that a worker has dropped, and log their number."""
+        if (writer := self._writer) is not None:
+            writer.note_dropped(count)
+
     def _configure(self) -> None:
         """Apply the current settings. The threads run only if they are needed."""
         with self._lock, self._supervision.adopting():

@@ -5,12 +5,16 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
-from functools import partial
+from dataclasses import replace
+from functools import partial, wraps
 from typing import Any, Final
 
+from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
+from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
 from raftcluster.internal.time_jumps import unconfirmed_ms
 from raftcluster.mail.maillog import remote, remote_reading
 from raftcluster.mail.maillog.api import MailLog
@@ -29,15 +33,22 @@ def _is_date_certain(host: Host) -> bool:
         return False
 
 
+@wraps(MailLog.write)  # The socket checks the call's arguments against this signature.
+def _write_once(extension: MailLogExtension, **entry: Any) -> None:
+    if extension.requests.admit():
+        extension.maillog.write(**entry)
+
+
 class MailLogExtension(Extension):
     """Has this node's `maillog`, and the `cluster_logs` of all members, once it is open."""
 
     name = "maillog"
-    calls = (*remote.CALLS, *remote_reading.CALLS)
+    calls = (replace(remote.WRITE, run=_write_once), remote.COUNT_DROPPED, *remote_reading.CALLS)
     folders = (FOLDER,)
 
     def __init__(self) -> None:
         self._parts = ExitStack()
+        self.requests = RecentRequests()
 
     def open(self, context: NodeContext) -> None:
         node = context.node
@@ -50,6 +61,15 @@ class MailLogExtension(Extension):
 
     def close(self) -> None:
         self._parts.close()
+
+    def count_dropped(self, counts: Value) -> None:
+        """Have the log report the entries that a worker has dropped. Raises `Rejected` for a malformed report."""
+        match counts:
+            case [[int(count)]] if 0 < count < WORKER_COUNT_LIMIT:
+                if self.requests.admit():
+                    self.maillog._note_dropped(count)  # noqa: SLF001 - It is no part of the public API.
+            case _:
+                raise invalid("counts", counts, "give one row with a positive number")
 
     def status(self) -> Mapping[str, Any]:
         return {"maillog": self._status.get()}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable
@@ -27,4 +27,10 @@ class RemoteMailLog(ApiPart):
         self._client.call(WRITE.name, **entry)
 
 
+def _count_dropped(extension: Any, *, counts: Value, since: float) -> None:
+    """Count the entries that a worker has dropped, as its `WorkerBacklog` reports them."""
+    extension.count_dropped(counts)
+
+
 WRITE: Final = CALLS.add(Call("maillog.write", api=RemoteMailLog.write, is_brief=True))
+COUNT_DROPPED: Final = CALLS.add(Call("maillog.count_dropped", run=_count_dropped, api=_count_dropped, is_brief=True))

@@ -118,6 +118,11 @@ class MailLogWriter(Background):
         self._queue.extend(entries[:room])
         self._bell.ring()
 
+    def note_dropped(self, count: int) -> None:
+        """Count and report entries that were dropped before they came here."""
+        self._drop(count)
+        self._bell.ring()
+
     def configure(self, settings: MailLogSettings) -> None:
         """Use other settings from now on."""
         self._settings = settings

@@ -1,0 +1,181 @@
+"""What a worker could not tell its node reaches the node's mail log and counters later, and only once."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections import Counter
+from contextlib import closing, contextmanager
+
+import pytest
+
+from raftcluster import Mail, Rejected, Worker, WorkerServer
+from raftcluster.calls import node_client
+from raftcluster.calls.node_client import WorkerBacklog
+from raftcluster.internal import forks, limits
+from raftcluster.mail.greylist.extension import GreylistExtension
+from raftcluster.testing import Cluster
+from tests.server.test_silent_node import paused
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+
+
+@pytest.fixture
+def node(real_nodes):
+    with Cluster(1, replay=False) as cluster:
+        yield cluster[0]
+
+
+@pytest.fixture
+def worker(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_client, "FLUSH_SECONDS", 60)
+    monkeypatch.setattr(node_client, "FLUSH_ANSWER_SECONDS", 60)
+    with Worker(tmp_path / "w", patience=0) as worker:
+        yield worker
+
+
+@contextmanager
+def serving(node, worker, **facts):
+    with closing(WorkerServer(node, worker.path)) as server:
+        own_facts = server.facts
+        server.facts = lambda: own_facts() | facts
+        server.start()
+        yield server
+
+
+def wait_until_delivered(worker):
+    eventually(lambda: WorkerBacklog.of(worker.connection())._thread is None)
+
+
+def write(worker, count):
+    for number in range(count):
+        worker.maillog.write("antispam", "Deleted", subject=str(number))
+
+
+def logged(node):
+    assert node.maillog.flush(60)
+    return Counter(int(entry.subject) for entry in node.maillog.read() if entry.action == "Deleted")
+
+
+def greylist_of(node):
+    return next(each for each in node.extensions if isinstance(each, GreylistExtension))
+
+
+def metric(node, name):
+    return next(each.values for each in greylist_of(node).metrics() if each.name == name)
+
+
+@pytest.mark.parametrize("facts", [{}, {"minor": 4}], ids=["this release", "0.5"])
+def test_each_entry_of_a_pause_is_logged_once(node, worker, monkeypatch, facts):
+    with serving(node, worker, **facts) as server:
+        eventually(lambda: worker.config.keys() == [])
+        if facts:  # That release executes each repetition.
+            monkeypatch.setattr("raftcluster.internal.recent_requests.RecentRequests.admit", lambda self: True)
+        with paused(server), monkeypatch.context() as hurried:
+            hurried.setattr(limits, "CALL_SECONDS", 0.2)
+            write(worker, 100)
+        wait_until_delivered(worker)
+        eventually(lambda: len(logged(node)) == 100)
+    assert logged(node) == Counter(range(100))
+    assert node.maillog.status()["dropped"] == 0
+
+
+def test_what_the_backlog_cannot_keep_is_logged_as_dropped(node, worker, monkeypatch):
+    monkeypatch.setattr(node_client, "BACKLOG_CALLS", 10)
+    write(worker, 25)
+    with serving(node, worker):
+        wait_until_delivered(worker)
+    assert logged(node) == Counter(range(10))
+    assert [entry.lost for entry in node.maillog.read() if entry.action == "Dropped"] == [15]
+    assert node.maillog.status()["dropped"] == 15
+
+
+def test_an_entry_of_a_callback_is_kept_too(node, worker):
+    written = threading.Event()
+    worker.greylist.submit(lambda *_: (write(worker, 1), written.set()), **MAIL)
+    assert written.wait(60)
+    eventually(
+        lambda: any(each.call.name == "maillog.write" for each in WorkerBacklog.of(worker.connection())._calls.copy())
+    )
+    with serving(node, worker):
+        wait_until_delivered(worker)
+    assert logged(node) == Counter([0])
+
+
+def test_the_next_worker_delivers_what_a_closed_one_has_left(node, worker):
+    write(worker, 5)
+    worker.close()
+    assert [each for each in threading.enumerate() if each.name == "raftcluster-backlog"] == []
+    with serving(node, worker), Worker(worker.path) as later:
+        later.about()
+        wait_until_delivered(later)
+    assert logged(node) == Counter(range(5))
+
+
+def test_a_worker_delivers_before_it_closes(node, worker, monkeypatch):
+    monkeypatch.setattr(node_client, "retry_pauses", lambda: iter([60] * 10))
+    write(worker, 5)
+    with serving(node, worker):
+        worker.close()
+    assert logged(node) == Counter(range(5))
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_fork_leaves_the_backlog_to_its_parent(worker):
+    write(worker, 5)
+    backlog = WorkerBacklog.of(worker.connection())
+    if (child := os.fork()) == 0:
+        forks.notice()
+        os._exit(len(backlog._calls))
+    assert os.waitpid(child, 0)[1] == 0
+    assert len(backlog._calls) == 5
+
+
+def test_verdicts_without_a_running_node_count_for_its_metrics_and_alarms(node, worker):
+    worker.greylist.check(**MAIL)
+    worker.greylist.check_many([Mail(**MAIL), Mail(**MAIL), Mail(**MAIL, authenticated=True)])
+    with serving(node, worker):
+        wait_until_delivered(worker)
+    assert metric(node, "degraded_checks_total") == 3
+    assert metric(node, "checks_total")["pass", "not-running"] == 3
+    assert metric(node, "checks_total")["pass", "authenticated"] == 1
+    assert node.extensions.check_counts().degraded == 3
+
+
+def test_verdicts_during_a_restart_count_for_no_alarm(worker):
+    worker.greylist.check_many([Mail(**MAIL)] * 50)
+    eventually(lambda: WorkerBacklog.of(worker.connection())._calls)
+    with Cluster(1, replay=False) as cluster, serving(cluster[0], worker):
+        wait_until_delivered(worker)
+        assert metric(cluster[0], "degraded_checks_total") == 50
+        assert cluster[0].extensions.check_counts().degraded == 0
+
+
+def test_an_older_node_gets_no_counts(node, worker):
+    worker.greylist.check(**MAIL)
+    with serving(node, worker, minor=4):
+        wait_until_delivered(worker)
+    assert metric(node, "degraded_checks_total") == 0
+
+
+def test_a_repeated_report_counts_once_and_an_unknown_reason_makes_no_series(node, worker):
+    reports = {"greylist.count_undecided": [["pass", "unheard-of", True, 7]], "maillog.count_dropped": [[7]]}
+    with serving(node, worker), Worker(worker.path, timeout=60) as patient:
+        for call, counts in [*reports.items()] * 2:
+            patient.request(call, {"counts": counts, "since": time.time()}, bytes(16))
+    assert metric(node, "checks_total")["pass", "unavailable"] == 7
+    assert node.maillog.status()["dropped"] == 7
+
+
+def test_a_malformed_report_is_refused(node, worker):
+    with serving(node, worker), Worker(worker.path, timeout=60) as patient:
+        for call in ("greylist.count_undecided", "maillog.count_dropped"):
+            for counts in (None, [[-1]], [["pass", "unavailable", True, -1]], [["other", "unavailable", True, 1]]):
+                with pytest.raises(Rejected, match="counts"):
+                    patient.call(call, counts=counts, since=0.0)
+        with pytest.raises(Rejected, match="colour"):
+            patient.maillog.write("antispam", "Deleted", colour="red")
