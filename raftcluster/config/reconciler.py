@@ -127,6 +127,8 @@ class ConfigReconciler(Background):
         """This many steps in a row have left something to apply or to report."""
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
+        self._has_read = False
+        """True once the node has answered a read of the values."""
         self._job = Job(Supervision.current().jobs, "the configuration is not applied")
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
@@ -156,6 +158,8 @@ class ConfigReconciler(Background):
             self._has_waited_for_quorum = True
             return 0.0
         self._failures = 0 if self._reconcile() else self._failures + 1
+        if self._targets and not self._has_read:  # The functions have not failed, but wait for the node's first data.
+            self._failures = min(self._failures, 1)
         pauses = [each.due - time.monotonic() for each in list(self._targets)]
         if self._failures:
             pauses.append(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(self._failures, 16)))
@@ -186,6 +190,7 @@ class ConfigReconciler(Background):
             ready = [each for each in targets if not each.needs_quorum or self._is_confirmed or self._has_quorum()]
             for each in ready:
                 each.update(self._read)
+                self._has_read = True
             if ready != targets:
                 return False
             if targets:

@@ -148,7 +148,8 @@ class Host(Protocol):
     ) -> T:
         """Run a function on the tables of a state machine, between two log entries, and return its result.
 
-        The call waits for the tick thread. On that thread itself, a local read runs at once.
+        The call waits for the tick thread. On that thread itself, a local read runs at once. On any other it also
+        waits for a node that has joined to catch up for the first time.
 
         Args:
             machine: The name of the state machine.

@@ -11,6 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.own_state import reading_own_state
 from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.node.hook_answers import WrongAnswerError
@@ -94,7 +95,7 @@ class Hook:
     def _run(self, call: Callable[[], Any]) -> Any:
         began = time.monotonic()
         try:
-            with allowing_sigpipe():
+            with allowing_sigpipe(), reading_own_state():
                 answer = call()
         except Unavailable as error:  # The last answer stands.
             if self._is_built_in:

@@ -119,7 +119,9 @@ class Replication:
     def start(self, rollback_detector: RollbackDetector) -> None:
         """Start the tick thread. The caller has started the mesh, and stops the thread with `runtime.stop`."""
         machine_record.write(self._storage.directory, self._record)  # This must precede the first entry.
-        self.runtime.start(self.replica, rollback_detector)
+        # Tables that have this node's own admission have all that the cluster had stored until then.
+        has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
+        self.runtime.start(self.replica, rollback_detector, has_data=has_data)
 
     def serve_snapshot(self, stream: Stream) -> None:
         """Send the tables to a member. Runs on the stream's own thread."""

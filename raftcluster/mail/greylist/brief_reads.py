@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.internal.own_state import reading_own_state
 
 T = TypeVar("T")
 
@@ -31,7 +32,8 @@ class BriefReads:
         if self._is_suspended:
             raise Unavailable("the node does not answer", subject="node", remedy="ask again")
         try:
-            return read(BRIEF_READ_SECONDS)
+            with reading_own_state():  # A check must not wait for a node that has never caught up.
+                return read(BRIEF_READ_SECONDS)
         except Unavailable:
             self._suspend()
             raise

@@ -16,6 +16,7 @@ from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.own_state import reading_own_state
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine import aliases
@@ -64,7 +65,8 @@ class KnownSettings:
         """Read the settings from this node's tables. If that fails, return the last known ones, or the defaults."""
         self._stale_at = time.monotonic() + FRESH_SECONDS
         try:
-            return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
+            with reading_own_state():  # A check must not wait for a node that has never caught up.
+                return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
         except CANNOT_DECIDE:
             return self.known or SettingsRevision(0, {})
 
