@@ -2,8 +2,12 @@
 
 python examples/smtpd.py SOCKET HOST:PORT MAILDIR
 
-SOCKET is the node's worker socket (`serve --workers`). How large a message may be is a setting of the cluster:
+SOCKET is the node's worker socket (`serve --workers`). The gateway's `Settings` belong to the cluster:
 `raftcluster config set smtpd/largest 1000000` is in force within a second, here and in all other workers.
+
+The gateway may start before its node. Until it knows the cluster's settings, it has every client come back later, and
+never works with defaults in their place. Afterwards it goes on with the settings that it knows if the node is down.
+It needs aiosmtpd and msgspec.
 """
 
 import asyncio
@@ -11,32 +15,47 @@ import sys
 import threading
 from collections.abc import Mapping
 from mailbox import Maildir
-from typing import Any
+from typing import Annotated, Any
 from uuid import uuid4
 
+import msgspec
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
 from raftcluster import Worker
 
-LARGEST_BYTES = 10_000_000
+TRY_AGAIN = "451 4.3.0 Local error, try again later"
+
+
+class Settings(msgspec.Struct):
+    """The keys below `smtpd/`. Every node refuses a value that does not fit its field."""
+
+    largest: Annotated[int, msgspec.Meta(gt=0)] = 10_000_000
+    """A message may have this many bytes."""
 
 
 class Handler:
     """The hooks that aiosmtpd calls on its event loop."""
 
     def __init__(self, worker: Worker, maildir: Maildir) -> None:
-        self._worker, self._maildir = worker, maildir
-        self.largest = LARGEST_BYTES
+        self._worker = worker
+        self._maildir = maildir
+        self._settings: Settings | None = None
+        """This is None until the node has answered for the first time."""
 
     def configure(self, values: Mapping[str, Any], revision: int) -> None:
-        """Take the cluster's settings, as soon as the node answers and after each change."""
-        self.largest = values.get("smtpd/largest", LARGEST_BYTES)
+        """Take the cluster's settings, as soon as the node has them and after each change.
+
+        `register` needs the node, so it is called here and not at the start. If it raises, the worker calls this
+        function again. For a type that the cluster knows already, it changes nothing and needs no quorum.
+        """
+        self._worker.config.register("smtpd", Settings)
+        self._settings = self._worker.config.load("smtpd")
 
     async def handle_exception(self, error: Exception) -> str:
         """Have the client try again after any error. aiosmtpd would answer 500, and the mail would bounce."""
         print(f"a command has failed: {error!r}", file=sys.stderr)
-        return "451 4.3.0 Local error, try again later"
+        return TRY_AGAIN
 
     async def handle_MAIL(  # noqa: N802 - aiosmtpd's name
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
@@ -63,15 +82,19 @@ class Handler:
 
     async def handle_DATA(self, server: SMTP, session: Session, envelope: Envelope) -> str:  # noqa: N802
         """Keep the message."""
+        settings = self._settings
+        if settings is None:
+            return TRY_AGAIN
         content = envelope.content if isinstance(envelope.content, bytes) else b""
-        if len(content) > self.largest:
-            return f"552 5.3.4 at most {self.largest} bytes are taken here"
+        if len(content) > settings.largest:
+            return f"552 5.3.4 at most {settings.largest} bytes are taken here"
         await asyncio.to_thread(self._maildir.add, content)
         return "250 2.0.0 kept"
 
 
 def main(socket: str, host: str, port: int, maildir: str) -> None:
-    with Worker(socket) as worker:
+    # The cluster's setting `on_unavailable` takes the place of this one as soon as the worker has reached its node.
+    with Worker(socket, on_unavailable="defer") as worker:
         handler = Handler(worker, Maildir(maildir))
         worker.config.apply("smtpd/", handler.configure)
         controller = Controller(handler, host, port)

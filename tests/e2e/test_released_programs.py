@@ -22,6 +22,11 @@ CHANGED_SINCE = {
         "test_queue_guide.py::test_a_job_is_ignored_only_while_the_same_job_waits",
         "test_readme.py::test_the_replicated_class_prints_what_its_comments_say",
     ],
+    "0.5.2": [
+        "test_embedding.py::test_a_web_application_sees_what_the_command_line_sets",
+        "test_examples.py::test_smtpd_bounces_no_mail",
+        "test_examples.py::test_smtpd_has_the_client_come_back_and_follows_the_configuration",
+    ],
 }
 """A release's tests of the programs that were changed or dropped after it. Today's tests/examples runs the others."""
 

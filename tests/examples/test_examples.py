@@ -14,8 +14,10 @@ from mailbox import Maildir
 from pathlib import Path
 
 import pytest
+from aiosmtpd.smtp import Envelope
 
 from examples.groups import Groups, show
+from examples.smtpd import Handler
 from raftcluster import testing
 from raftcluster.errors import Rejected
 from tests.support.gateways import SECONDS, Gateway, started
@@ -38,7 +40,7 @@ def gateway(tmp_path: Path) -> Iterator[Gateway]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_node", "code"), [(False, 250), (True, 451)], ids=["before its node", "after an error"])
+@pytest.mark.parametrize(("has_node", "code"), [(False, 450), (True, 451)], ids=["before its node", "after an error"])
 def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> None:
     (port,) = free_ports(1)
     with testing.Cluster(1, mail=False) as cluster:  # A node without mail refuses each check.
@@ -52,6 +54,37 @@ def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> Non
                 assert smtp.rcpt("box@example.test")[0] == code
         finally:
             child.kill()
+
+
+def test_smtpd_takes_no_message_before_it_knows_the_settings() -> None:
+    handler = Handler(worker=None, maildir=None)
+    assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
+
+
+def test_smtpd_that_starts_before_its_node_gets_the_settings_and_their_type_in_force(
+    gateway: Gateway, tmp_path: Path
+) -> None:
+    gateway.client.config.set("smtpd/largest", 10)
+    gateway.client.greylist.configure({"training": True})
+    gateway.kill()
+    (port,) = free_ports(1)
+    child = started("smtpd", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(tmp_path / "mail"))
+
+    def reply() -> int:
+        with smtplib.SMTP("127.0.0.1", port, timeout=60) as smtp:
+            smtp.ehlo()
+            smtp.mail("a@example.net")
+            code, _ = smtp.rcpt("box@example.test")
+            return smtp.data(b"Subject: longer than ten bytes\r\n")[0] if code == 250 else code
+
+    try:
+        assert reply() == 450
+        gateway.start()
+        assert eventually(lambda: (code := reply()) not in (450, 451) and code, SECONDS, "a final reply") == 552
+        with pytest.raises(Rejected):
+            gateway.client.config.set("smtpd/largest", "a megabyte")
+    finally:
+        child.kill()
 
 
 def test_smtpd_has_the_client_come_back_and_follows_the_configuration(gateway: Gateway, tmp_path: Path) -> None:
