@@ -61,6 +61,7 @@ def test_smtpd_takes_no_message_before_it_knows_the_settings() -> None:
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 
 
+@pytest.mark.slow
 def test_smtpd_that_starts_before_its_node_gets_the_settings_and_their_type_in_force(
     gateway: Gateway, tmp_path: Path
 ) -> None:

@@ -392,6 +392,7 @@ class Week:
         Release 0.5.2 goes on with older settings for most mail, but reads them for mail to a role address.
         """
         other = 1 - self._at
+        self._site.sync(other)
         mail = self._lone_mail()._replace(recipient="postmaster@site.example", authenticated=True)
         self._site.check(self._site.greylist_of(other), "check", mail)
 
