@@ -11,6 +11,7 @@ import os
 import select
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from types import BuiltinFunctionType
 from typing import Final
 
 from raftcluster.internal import forks
@@ -32,7 +33,8 @@ class GuardedSocket:
         self._socket = socket
         self._make_poll: object = False
         """This function has made `_poll`, which is of no use once gevent has replaced the function."""
-        if hasattr(select, "poll"):
+        # An object of gevent's `poll` belongs to the thread that made it, but any thread may use this socket next.
+        if isinstance(getattr(select, "poll", None), BuiltinFunctionType):
             self._make_poll = select.poll
             self._poll = select.poll()
             self._poll.register(socket.fileno(), select.POLLIN)

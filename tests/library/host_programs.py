@@ -401,6 +401,25 @@ def gevent_after_import(kind):
         return _in_greenlets(program)
 
 
+def gevent_native_threads(kind):
+    """A socket that was made on a thread of gevent's pool serves the greenlets of the main thread afterwards."""
+    import gevent
+    from gevent import monkey
+    from gevent.threadpool import ThreadPool
+
+    monkey.patch_all()
+    if kind == "node":
+        return _node_is_refused()
+    with opened(kind) as program:
+        for _ in range(3):
+            pool = ThreadPool(6)
+            for job in [pool.spawn(program.host.config.keys) for _ in range(6)]:
+                job.get()
+            pool.kill()
+            gevent.joinall([gevent.spawn(program.work) for _ in range(6)], raise_error=True)
+    return None
+
+
 def uvloop_policy(kind):
     import asyncio
 

@@ -18,7 +18,8 @@ from tests.support.helpers import SEED, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 PROGRAMS = """interrupts fork chdir gevent_before_import gevent_after_import uvloop_policy cancellation full_executor
-node_down node_paused busy_threads fork_in_c daemon signal_handlers destructors at_exit default_sigpipe""".split()
+node_down node_paused busy_threads fork_in_c daemon signal_handlers destructors at_exit default_sigpipe
+gevent_native_threads""".split()
 
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
